@@ -11,6 +11,11 @@ import functools
 import sys
 from typing import Any, Final
 
+from agentflow.objects.upkeep import Upkeep
+
+MANY_OBJECTS: Final = 200_000
+"""Once this many of Python's objects have been freed, so have the lists and dicts that held them."""
+
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 
@@ -24,6 +29,22 @@ def trim() -> None:
         arrow.default_memory_pool().release_unused()
     if libc := _glibc():
         libc.malloc_trim(ctypes.c_size_t(0))
+
+
+class Trimmer:
+    """Calls `trim`, on a thread of its own, when the process has freed many objects. One thread owns it."""
+
+    def __init__(self) -> None:
+        self._most_objects = 0
+        self._upkeep = Upkeep("agentflow-trim")
+
+    def check(self) -> None:
+        """Compare the number of objects with the highest since the last trim."""
+        objects = sys.getallocatedblocks()
+        if self._most_objects - objects >= MANY_OBJECTS:
+            self._most_objects = objects
+            self._upkeep.request(trim)
+        self._most_objects = max(self._most_objects, objects)
 
 
 @functools.cache

@@ -26,6 +26,7 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics_samples import pack_reading
+from agentflow.objects.allocators import Trimmer
 from agentflow.remote.members import Members
 from agentflow.remote.operations import (
     FIRST_FAULTS_VERSION,
@@ -126,6 +127,7 @@ class NodeProcess(ABC):
         self._faults_version = FIRST_FAULTS_VERSION
         self.host = Host(trace=Trace(trace_limit), network=self.network, on_stop=self._stopped)
         self._packed = PackedTrace(self.host.trace)
+        self._trimmer = Trimmer()
         self.driver = NetworkedDriver(self.host, began=began, loops=self._loops)
         self.links = self.driver.call(
             Links,
@@ -337,6 +339,7 @@ class NodeProcess(ABC):
     def maintain(self) -> None:
         """Do periodic housekeeping. Called every few seconds."""
         self._pack_trace()
+        self._trimmer.check()
 
     def _pack_trace(self) -> None:
         self.meter.catch_up()

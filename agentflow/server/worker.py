@@ -130,10 +130,12 @@ class WorkerProcess(NodeProcess):
 
     def maintain(self) -> None:
         """Do periodic housekeeping, and unmap values that were deleted."""
-        super().maintain()
-        self.review()
+        if self._launcher is not None:
+            self._launcher.calls.forget_expired()
         if isinstance(self._objects, SharedFiles):
             self._objects.forget_deleted()
+        super().maintain()
+        self.review()
 
     def close(self) -> None:
         """Stop the worker, and wait briefly for running tasks."""

@@ -2,6 +2,7 @@
 
 import psutil
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.remote import submission_checks
@@ -99,3 +100,13 @@ def test_tables_that_were_full_take_more_once_there_is_room(cluster):
     cluster.client("me").set_many(dict.fromkeys(map(str, range(1000))), timeout=SOON)
     assert cluster.wait(None, lambda: cluster.read(lambda: cluster._backend.mirrors.tables_bytes) < 1e6, SOON)
     assert cluster.submit(pow, 2, 5).result(timeout=SOON) == 32
+
+
+def test_a_worker_drops_the_calls_of_a_released_map(cluster):
+    [worker] = cluster.workers
+    cluster.submit(int).wait(SOON)
+    before = memory_of(cluster, worker)
+    run = cluster.map(len, [bytes([number]) * 1_000_000 for number in range(100)]).wait(SOON)
+    assert memory_of(cluster, worker) - before > 80e6
+    run.release()
+    until(lambda: memory_of(cluster, worker) - before < 50e6)

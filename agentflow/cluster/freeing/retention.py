@@ -27,6 +27,7 @@ from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.backends.worker_spec import Default
 from agentflow.cluster.freeing.engine_leftovers import EngineLeftovers, Leftover
 from agentflow.cluster.freeing.freed import FIRST_RESTORED, stored_attempts
+from agentflow.cluster.freeing.reclaiming import Reclaimer
 from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.unattended import report_unread
@@ -263,6 +264,8 @@ class Retention:
     ----------
     registry : RunRegistry
         The runs.
+    reclaimer : Reclaimer
+        Returns the memory of the runs that are forgotten.
     has_dropped_tables : bool
         Whether any run has lost its records.
     """
@@ -289,6 +292,7 @@ class Retention:
         self._records = _Records(_records_limit(max_bytes, max_runs), max_runs)
         self._garbage = CyclicGarbage()
         """Freed calls. A workflow and its handles refer to each other, so its arguments wait for the collector."""
+        self.reclaimer = Reclaimer()
         self._sources: dict[RunId, set[RunId]] = {}
         """For each unfinished run that takes values from others, those runs."""
         self._needed: Counter[RunId] = Counter()
@@ -548,6 +552,7 @@ class Retention:
                 if self.has_facts:
                     self._backend.calls.objects.delete(("facts", run.key))
                 self._garbage.size_bytes += _calls_size(run.flow)
+                self.reclaimer.note_forgotten(run)
                 self._stop_counting(run.id)
                 runs.append(run.id)
                 self.has_dropped_tables = True

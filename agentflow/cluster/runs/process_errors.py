@@ -113,7 +113,7 @@ def _calls_around(run: RunProgress, at: int) -> _Calls | None:
         known_version, functions = _known.get(run, (None, []))
         moment = None
         if version != known_version:  # a program may read thousands of errors
-            moment = _Moment(run.done, bytes(run.states), run.attempts.copy(), run.errors.copy())
+            moment = _Moment(run.done, bytes(run.states), list(run.attempts), run.errors.copy())
     if moment is not None:
         by_function: dict[object, list[Place]] = {}
         for place in run.places.of_run:

@@ -10,7 +10,7 @@ import secrets
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -150,8 +150,8 @@ class RunManager:
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
         )
         self._commands = commands
-        self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
-        """The released runs that still have objects in the store, with the attempts of their values."""
+        self._undeleted: dict[RunId, _Released] = {}
+        """The released runs that still have objects in the store."""
         self._deleter = Upkeep("agentflow-release")
         """Deletes them if the caller of `forget` has stopped waiting."""
         self.cache: Cache | None = None
@@ -718,10 +718,12 @@ class RunManager:
         """Delete the values, calls and tables of a finished run."""
         backend = self.backend
 
-        def read() -> dict[RunId, tuple[RunState, set[AttemptId]]]:
+        def read() -> dict[RunId, _Released]:
             plane = backend.plane()
             state = plane.runs.get(run)
-            return {} if state is None else {run: (state, exclusive_attempts(plane, [state])[0])}
+            if state is None:
+                return {}
+            return {run: _Released(state, exclusive_attempts(plane, [state])[0], self.registry.progress(run))}
 
         is_late = False
 
@@ -750,10 +752,12 @@ class RunManager:
     def _delete_released(self) -> None:
         """Delete the objects of released runs. The store may block, so the loop leaves this to other threads."""
         calls = self.backend.calls
-        for state, attempts in self._undeleted.copy().values():
+        for state, attempts, progress in self._undeleted.copy().values():
             delete_stored(calls.objects, state, attempts, has_cache=self.cache is not None)
             calls.forget(state.payload)
             self._undeleted.pop(state.id, None)
+            if self.retention is not None and progress is not None:
+                self.retention.reclaimer.note_forgotten(progress)
 
     def prune(self) -> None:
         """Apply `keep_bytes` to the runs of programs that have ended. Only a home has that setting."""
@@ -768,6 +772,8 @@ class RunManager:
         """End every unfinished run with `Closed`, because no more updates will arrive."""
         PATCHES.release(self)
         self._deleter.close()
+        if self.retention is not None:
+            self.retention.reclaimer.close()
         for run in self.registry.all_progress():
             run.abandon()
         if self._collections is not None:
@@ -821,6 +827,14 @@ class RunManager:
     def why_no_retry(self, run: RunId) -> str:
         """Explain why a run cannot be retried, and what to do instead; empty if it can."""
         return "" if run in self.registry else "the run was released; submit the workflow again"
+
+
+class _Released(NamedTuple):
+    """A released run, with the attempts of the values that no other run needs."""
+
+    state: RunState
+    attempts: set[AttemptId]
+    progress: RunProgress | None
 
 
 class _Submission:

@@ -137,7 +137,7 @@ class RunnerLauncher:
         self.board = board or OutputBoard()
         self._notify = notify
         self._guests = guests
-        self._calls = calls
+        self.calls = calls
         self._make = make
         self.locks = locks
         self.losses = LossTable()
@@ -255,7 +255,7 @@ class RunnerLauncher:
         worker_runner = self.worker_runner(node_id, incarnation, done)
         if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
             if node_id not in self._on_threads:
-                threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self._calls.clock)
+                threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self.calls.clock)
                 self._on_threads[node_id] = self._new_worker_runner(node_id, threads, True, done)
             worker_runner = self._on_threads[node_id]
         if isinstance(work, Order) and work.is_capped and not work.slot:
@@ -278,7 +278,7 @@ class RunnerLauncher:
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
-        return any(place.executor == "threads" for place in self._calls.places_of([first]))
+        return any(place.executor == "threads" for place in self.calls.places_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
@@ -342,7 +342,7 @@ class RunnerLauncher:
         return WorkerRunner(
             runner,
             owned,
-            self._calls,
+            self.calls,
             worker=node_id,
             done=done,
             locks=self.locks,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, MutableSequence, Sequence
 from typing import NamedTuple, Protocol
 
 from agentflow.backends.backend import BackendView
@@ -39,7 +39,7 @@ class RunFacts(Protocol):
     id: RunId
     flow: Workflow
     key: str
-    attempts: list[AttemptId]
+    attempts: MutableSequence[AttemptId]
     ids: list[TaskId]
     states: bytearray
     left: int
