@@ -2,6 +2,7 @@
 
 import psutil
 import pytest
+from polling import until
 
 import agentflow as af
 from agentflow.remote import submission_checks
@@ -69,6 +70,15 @@ def test_what_is_too_large_is_refused_before_anything_is_sent(at_home, monkeypat
     assert at_home.map(abs, range(5000), chunksize=500).result(timeout=SOON) == list(range(5000))
 
 
+def test_a_list_of_tasks_that_is_too_long_for_a_command_is_refused(at_home, monkeypatch):
+    run = at_home.map(abs, range(200)).wait(SOON)
+    monkeypatch.setattr(submission_checks, "COMMAND_BYTES", 1000)
+    for change in (run.retry, lambda tasks: run.reprioritize("low", tasks)):
+        with pytest.raises(af.InvalidConfig, match=r"the list of tasks takes .* leave out tasks="):
+            change(tasks=run.tasks)
+    assert run.ok
+
+
 def test_full_tables_take_only_what_makes_room(at_home, monkeypatch):
     client, run = at_home.client("me"), at_home.submit(int).wait(SOON)
     client.set("old", 1)
@@ -90,3 +100,13 @@ def test_tables_that_were_full_take_more_once_there_is_room(cluster):
     cluster.client("me").set_many(dict.fromkeys(map(str, range(1000))), timeout=SOON)
     assert cluster.wait(None, lambda: cluster.read(lambda: cluster._backend.mirrors.tables_bytes) < 1e6, SOON)
     assert cluster.submit(pow, 2, 5).result(timeout=SOON) == 32
+
+
+def test_a_worker_drops_the_calls_of_a_released_map(cluster):
+    [worker] = cluster.workers
+    cluster.submit(int).wait(SOON)
+    before = memory_of(cluster, worker)
+    run = cluster.map(len, [bytes([number]) * 1_000_000 for number in range(100)]).wait(SOON)
+    assert memory_of(cluster, worker) - before > 80e6
+    run.release()
+    until(lambda: memory_of(cluster, worker) - before < 50e6)

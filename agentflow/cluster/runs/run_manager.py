@@ -9,12 +9,13 @@ import math
 import secrets
 import threading
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, TypeVar
+from itertools import starmap
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from agentflow._util.system.garbage import CollectionWatcher
-from agentflow.backends.backend import Backend
+from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
 from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
@@ -41,6 +42,7 @@ from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
     FIRST_CACHED,
     CancelRun,
+    ClientCommand,
     ForgetRun,
     KeyGet,
     Reprioritize,
@@ -55,7 +57,7 @@ from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.core.scheduling.workflow import nodes_in, settings_in
+from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,
@@ -92,6 +94,7 @@ from agentflow.introspection.cells import variable_of
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
+from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
 
@@ -147,8 +150,10 @@ class RunManager:
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
         )
         self._commands = commands
-        self._undeleted: dict[RunId, tuple[RunState, set[AttemptId]]] = {}
-        """The released runs that still have objects in the store, with the attempts of their values."""
+        self._undeleted: dict[RunId, _Released] = {}
+        """The released runs that still have objects in the store."""
+        self._deleter = Upkeep("agentflow-release")
+        """Deletes them if the caller of `forget` has stopped waiting."""
         self.cache: Cache | None = None
         self.initializer: Initializer | None = None
         self._key_maker: KeyMaker | None = None
@@ -343,7 +348,9 @@ class RunManager:
             submission.delete_stored()
             raise
         try:
-            self._commands.send(CLIENT, command, timeout, on_reply=submission.on_reply)
+            self._commands.send(
+                CLIENT, command, timeout, on_reply=submission.on_reply, tasks=len(command.ids)
+            )
         except Unknown as error:
             error.key = key  # type: ignore[attr-defined]
             raise
@@ -463,7 +470,7 @@ class RunManager:
         progress.update(update, final)
         self._spare.note_update(progress, update)
 
-    def _resume(self, run_id: RunId, version: int, pending: Iterable[int] = ()) -> None:
+    def _resume(self, run_id: RunId, version: int, pending: Iterable[range] = ()) -> None:
         """Follow a run again that a retry has brought to `version`."""
         run = self.registry.get(run_id)
         if run is not None and progress_of(run).resume(version, pending):
@@ -552,16 +559,25 @@ class RunManager:
 
     def cancel(self, run: RunId) -> Cancelled:
         """Cancel the unsettled tasks of a run."""
-        count = int(self._commands.send(CLIENT, CancelRun(run)))
-        if (progress := self.registry.progress(run)) is not None:
-            progress.caller.has_cancelled = True
+
+        def on_reply(reply: Any, final: bool) -> None:
+            if not isinstance(reply, BaseException) and (progress := self.registry.progress(run)) is not None:
+                progress.caller.has_cancelled = True
+
+        count = int(self._send_about(run, CancelRun(run), on_reply))
         return Cancelled(count, self.backend.still_running(run))
 
     def reprioritize(self, run: RunId, priority: TaskPriority, tasks: tuple[TaskId, ...] | None) -> int:
         """Change the priority of some tasks, or with None of the whole run; return the number that changed."""
         command = Reprioritize(run, int(priority), tasks)
         check_readable(command)
-        return int(self._commands.send(CLIENT, command))
+        return int(self._send_about(run, command))
+
+    def _send_about(self, run: RunId, command: ClientCommand, on_reply: Callback | None = None) -> Any:
+        """Send a command that changes a run, with a timeout that allows for the run's size."""
+        progress = self.registry.progress(run)
+        tasks = 0 if progress is None else len(progress.ids)
+        return self._commands.send(CLIENT, command, on_reply=on_reply, tasks=tasks)
 
     def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
@@ -606,19 +622,25 @@ class RunManager:
         token = object()
 
         def on_reply(reply: Any, final: bool) -> None:
-            run.open_retries.discard(token)
+            if not final:
+                if not command.lost:  # otherwise the states stay as they are; see below
+                    run.doubt_retry(token, self.registry.get(run.id))
+                return
             if not isinstance(reply, BaseException):
-                version, _, pending = reply
+                version, _, changed = reply
                 # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
-                self._resume(command.run, version, () if command.lost else pending)
+                self._resume(command.run, version, () if command.lost else starmap(range, changed))
+            run.end_retry(token)
 
         with run.changed:
             states = bytes(run.states)
         run.open_retries.add(token)
-        _, count, pending = self._commands.send(CLIENT, command, on_reply=on_reply)
+        _, count, changed = self._send_about(run.id, command, on_reply)
         if reports_repeats and (command.tasks or not command.everything):
-            completed = {at for at in pending if at < len(states) and states[at] == COMPLETED}
-            _report_repeats(run, completed.difference(map(run.position.get, command.tasks)))
+            spans = [range(start, min(stop, len(states))) for start, stop in changed]
+            spans = [each for each in spans if COMPLETED in states[each.start : each.stop]]
+            completed = {at for each in spans for at in each if states[at] == COMPLETED}
+            _report_repeats(run, completed.difference(map(run.find, command.tasks)))
         return int(count)
 
     def _returned_payloads(self, run: RunId) -> list[Key]:
@@ -685,7 +707,7 @@ class RunManager:
                 "were freed with its values; submit the work again",
                 key=run.id,
             )
-        if run.flow.tasks and not run.flow.calls and not self._has_calls(run.key):
+        if run.flow.tasks and not calls_in(run.flow) and not self._has_calls(run.key):
             raise ObjectLost(
                 f"{run.id} cannot run again: an executor keeps no functions and arguments of calls that succeeded; "
                 "submit the call again",
@@ -696,10 +718,14 @@ class RunManager:
         """Delete the values, calls and tables of a finished run."""
         backend = self.backend
 
-        def read() -> dict[RunId, tuple[RunState, set[AttemptId]]]:
+        def read() -> dict[RunId, _Released]:
             plane = backend.plane()
             state = plane.runs.get(run)
-            return {} if state is None else {run: (state, exclusive_attempts(plane, [state])[0])}
+            if state is None:
+                return {}
+            return {run: _Released(state, exclusive_attempts(plane, [state])[0], self.registry.progress(run))}
+
+        is_late = False
 
         def on_reply(reply: Any, final: bool) -> None:
             if isinstance(reply, BaseException):
@@ -709,22 +735,29 @@ class RunManager:
                 self.registry.pop(run, None)
             else:
                 self.retention.forget(run)
+            if is_late and backend.moves_time:
+                self._delete_released()
+            elif is_late:
+                self._deleter.request(self._delete_released)
 
         stored = self._read_current(run, read)
         try:
-            self._commands.send(CLIENT, ForgetRun(run), on_reply=on_reply)
+            self._send_about(run, ForgetRun(run), on_reply)
             self._delete_released()
-        except KeyboardInterrupt:
+        except (KeyboardInterrupt, Unknown):
+            is_late = True
             self._delete_released()
             raise
 
     def _delete_released(self) -> None:
-        """Delete the objects of released runs. The store may block, so the loop leaves this to the callers of `forget`."""
+        """Delete the objects of released runs. The store may block, so the loop leaves this to other threads."""
         calls = self.backend.calls
-        for state, attempts in self._undeleted.copy().values():
+        for state, attempts, progress in self._undeleted.copy().values():
             delete_stored(calls.objects, state, attempts, has_cache=self.cache is not None)
             calls.forget(state.payload)
             self._undeleted.pop(state.id, None)
+            if self.retention is not None and progress is not None:
+                self.retention.reclaimer.note_forgotten(progress)
 
     def prune(self) -> None:
         """Apply `keep_bytes` to the runs of programs that have ended. Only a home has that setting."""
@@ -738,6 +771,9 @@ class RunManager:
     def abandon_all(self) -> None:
         """End every unfinished run with `Closed`, because no more updates will arrive."""
         PATCHES.release(self)
+        self._deleter.close()
+        if self.retention is not None:
+            self.retention.reclaimer.close()
         for run in self.registry.all_progress():
             run.abandon()
         if self._collections is not None:
@@ -793,6 +829,14 @@ class RunManager:
         return "" if run in self.registry else "the run was released; submit the workflow again"
 
 
+class _Released(NamedTuple):
+    """A released run, with the attempts of the values that no other run needs."""
+
+    state: RunState
+    attempts: set[AttemptId]
+    progress: RunProgress | None
+
+
 class _Submission:
     """Registers a run when the masters accept it. The submitting thread owns it until it is sent, and then the loop.
 
@@ -816,12 +860,16 @@ class _Submission:
         """Until it is registered. A lasting reference would hide that the program has dropped it."""
         self._progress = progress_of(run)
         self._reuse = reuse
+        self._was_in_doubt = False
+        """Whether the caller stopped waiting. It may have submitted again with the key, and rely on the stored calls."""
 
     def on_reply(self, reply: Any, final: bool) -> None:
         """Handle the masters' reply, or one of the updates that follow it."""
         if self.earlier is not None:
             return
-        if self._run is None:
+        if isinstance(reply, Unknown) and not final:
+            self._was_in_doubt = True
+        elif self._run is None:
             self._manager.on_update(self._progress, reply, final)
         elif isinstance(reply, Refused):
             self.delete_stored()
@@ -852,7 +900,7 @@ class _Submission:
     def delete_stored(self) -> None:
         """Delete what was stored for a run that will not start."""
         objects = self._manager.backend.calls.objects
-        if self.is_first:
+        if self.is_first and not self._was_in_doubt:
             objects.delete(("payload", self._progress.key))
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():
