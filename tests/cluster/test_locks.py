@@ -543,16 +543,18 @@ def test_a_database_that_is_busy_delays_the_task_and_fails_nothing(tmp_path):
         assert run.result("t0", timeout=SOON) == 1
 
 
-def test_an_explanation_does_not_wait_for_a_database_that_cannot_be_opened(tmp_path):
+def test_an_explanation_does_not_wait_for_a_database_that_cannot_be_opened(tmp_path, monkeypatch):
     import sqlite3
 
+    monkeypatch.setattr("agentflow.observe.explaining.cluster_health.LONG_WAIT_SECS", 0.0)
     blocker = sqlite3.connect(tmp_path / "locks.db", isolation_level=None)
     blocker.execute("BEGIN EXCLUSIVE")
     with af.Cluster(masters=1, workers=1, locks=f"sqlite:///{tmp_path}/locks.db") as cluster:
         run = cluster.submit(int, locks=["etl"])
         until(lambda: cluster._backend.launcher.asking)
-        said = run.explain("int")
+        said, diagnosis = run.explain("int"), cluster.diagnose()
         blocker.close()
+        assert "for the lock 'etl'" in diagnosis
         assert "its worker is acquiring it. The lock database cannot be read" in said
         assert run.result(timeout=SOON) == 0
 

@@ -25,6 +25,7 @@ from agentflow.observe.explaining.node_problems import excluded, unresponsive, u
 from agentflow.observe.explaining.ready_tasks import capped, rate_limited, why_ready
 from agentflow.observe.explaining.reservations import held_back_tasks
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
+from agentflow.observe.explaining.tasks import running
 
 RECENT_SECS: Final = 10.0
 """Events older than this are not reported."""
@@ -57,7 +58,7 @@ def _findings(snapshot: ClusterSnapshot) -> list[Finding]:
     for worker_id in snapshot.deployment.worker_specs:
         found += _worker(snapshot, worker_id, leader) if known or snapshot.state(worker_id) != "up" else []
     found += _other_nodes(snapshot)
-    found += _waiting(snapshot)
+    found += _waiting(snapshot) or _acquiring(snapshot)
     found += _stalled(snapshot)
     found += dead_letters(snapshot, RECENT_SECS)
     for worker_id, why in snapshot.troubles.items():
@@ -196,13 +197,13 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
         text = f"{worker_id} was marked unhealthy ({worker.error}). cluster.resume({worker_id!r}) gives it tasks again."
         return [Finding("worker_unhealthy", text, {**facts, "reason": worker.error})]
     if worker.draining:
-        running = len(worker.running)
+        count = len(worker.running)
         text = f"{worker_id} is drained: it takes no tasks."
-        if running:
-            text = f"{worker_id} is draining: it finishes {plural(running, 'task')} and takes no new ones."
+        if count:
+            text = f"{worker_id} is draining: it finishes {plural(count, 'task')} and takes no new ones."
         if worker.awaits_resume:
             text += f" cluster.resume({worker_id!r}) ends that."
-        return [Finding("worker_draining", text, {**facts, "running": running})]
+        return [Finding("worker_draining", text, {**facts, "running": count})]
     return []
 
 
@@ -277,3 +278,14 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     if not is_long and has_workers:
         return found
     return [*found, why_ready(snapshot, eldest.run, eldest.task, placed=False)]
+
+
+def _acquiring(snapshot: ClusterSnapshot) -> list[Finding]:
+    """Report a task that is not queued only because a worker is trying again, or still, to acquire its locks."""
+    plane = snapshot.plane
+    for live in filter(None, map(plane.live.get, sorted(snapshot.asking))):
+        has_failed_before = live.run.option(live.task).locks in plane.gate.held_up
+        since = live.run.ready_at[live.task] if has_failed_before else live.assigned
+        if since < snapshot.now - LONG_WAIT_SECS:
+            return [running(snapshot, live.run, live.task)]
+    return []
