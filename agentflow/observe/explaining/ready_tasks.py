@@ -9,8 +9,10 @@ from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
+from agentflow.core.control.limits.reservations import holders_of
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.runs import RunState
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import RunState, StateCode
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.reservations import reserved_lock_or_permit, reserved_resources
@@ -93,14 +95,29 @@ def _limited(
     """Report the lock, cap or rate limit that keeps a task waiting, if there is one."""
     plane, options = snapshot.plane, run.option(task)
     if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
-        return lock_held(snapshot, run, task, waits)
-    if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
+        if _waits_longest_for_lock(plane, options):
+            return lock_held(snapshot, run, task, waits)
+        if options.cap is None or plane.caps.is_open(options.cap):
+            return None  # it lacks resources
+    if (
+        cause.reason in (Reason.LOCK, Reason.MAX_RUNNING)
+        and options.cap
+        and not plane.caps.is_open(options.cap)
+    ):
         return capped(snapshot, options.cap, waits, facts)
     if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
         return rate_limited(snapshot, options.rate, waits, facts)
     if options.locks or options.rate:
         return reserved_lock_or_permit(snapshot, queued_task(plane, run, task), waits, facts)
     return None
+
+
+def _waits_longest_for_lock(plane: Plane, options: TaskOptions) -> bool:
+    """Return whether a lock is the longest held of what a task lacks. While its reservation lapses, brief tasks take it."""
+    holders = holders_of(plane.tables, demand_of(options))
+    lock_holders = [plane.gate.wanted[key] for key in options.locks if key in plane.gate.wanted]
+    # Attempts are numbered in the order of their assignment.
+    return not lock_holders or min(holders) in lock_holders
 
 
 def held_back(account: Account, cause: Cause) -> str:
@@ -159,8 +176,13 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     plane, locks = snapshot.plane, run.option(task).locks
     waits += f" for {'its locks' if len(locks) > 1 else 'the lock'} {some(locks)}"
     facts: dict[str, Any] = {"task": run.ids[task], "locks": locks}
-    # The last one, because a worker that waits for a lock already holds those that sort before it.
-    lease = next((snapshot.leases[key] for key in reversed(locks) if key in snapshot.leases), None)
+    # A task that is on a worker already has its locks as far as the masters know.
+    is_queued = run.state[task] == StateCode.READY
+    others = {key: plane.gate.wanted[key] for key in locks if is_queued and key in plane.gate.wanted}
+    longest_held = min(others, key=others.__getitem__, default=None)
+    # Otherwise the last one, because a worker that waits for a lock already holds those that sort before it.
+    keys = reversed(locks) if longest_held is None else [longest_held]
+    lease = next((snapshot.leases[key] for key in keys if key in snapshot.leases), None)
     until = ""
     if lease is not None:
         facts |= {"owner": lease.owner, "token": lease.token, "expires_at": lease.expires_at}
@@ -170,14 +192,15 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
         )
     if snapshot.lock_outage:
         until = f" The lock database cannot be read ({snapshot.lock_outage}); tasks wait until it is back."
-    for key in reversed(locks):
-        live = plane.live.get(plane.gate.wanted.get(key, -1))
-        if live is not None and (live.run is not run or live.task != task):
-            other = live.run.ids[live.task]
-            whose = "" if live.run is run else f" of {live.run.id}"
-            facts |= {"holder": other, "worker": live.worker.id}
-            text = f"{waits}, which {other!r}{whose} holds on {live.worker.id}.{until}"
-            return Finding("lock", text + _way_out(snapshot, key), facts)
+    if longest_held is not None:
+        live = plane.live[others[longest_held]]
+        other = live.run.ids[live.task]
+        whose = "" if live.run is run else f" of {live.run.id}"
+        facts |= {"holder": other, "worker": live.worker.id}
+        text = f"{waits}, which {other!r}{whose} holds on {live.worker.id}."
+        if len(locks) > 1:
+            text = f"{waits}: {other!r}{whose} holds {longest_held!r} on {live.worker.id}."
+        return Finding("lock", text + until + _way_out(snapshot, longest_held), facts)
     held = plane.gate.held_up.get(locks)
     if held is None:
         outage = until if snapshot.lock_outage else ""

@@ -82,6 +82,31 @@ def test_explain_and_diagnose_name_a_reservation_until_it_lapses(holder, owner, 
     assert "reserved" not in sim.diagnose()
 
 
+@pytest.mark.parametrize(
+    ("holder", "mine", "cause", "said"),
+    [
+        ({"resources": {"gpu": 1}}, {"resources": {"gpu": 1}, "locks": ["db"]}, "in_use", "'long' is using"),
+        ({"max_running": 1}, {"max_running": 1, "locks": ["db"]}, "max_running", "max_running=1 is reached"),
+        ({"locks": ["a"]}, {"locks": ["a", "db"]}, "lock", "'a', 'db': 'long' of run-1 holds 'a' on"),
+    ],
+)
+def test_a_task_whose_reservation_has_lapsed_blames_the_holder_that_has_run_longest(
+    holder, mine, cause, said
+):
+    sim = af.Simulation(masters=1, workers=0, seed=1)
+    sim.add_worker(gpu_count=1)
+    sim.submit(call_service, id="long", duration=3600, **holder)
+    sim.run_for(3)
+    run = sim.submit(call_service, id="mine", priority="urgent", **mine)
+    sim.map(abs, range(20), locks=["db"], duration=7)
+    sim.run_for(35)
+    assert "db" in list(sim.frames.locks().key)
+    assert run.explain("mine").cause == cause
+    assert said in run.explain("mine")
+    assert said in sim.diagnose()
+    assert "force_release('db')" not in run.explain("mine")
+
+
 def test_the_scores_that_are_shown_put_an_urgent_task_above_an_old_backlog():
     sim = af.Simulation(masters=1, workers=1, max_tasks=1, seed=1)
     sim.map(abs, range(3), duration=250, priority="low")

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from agentflow.core.control.attempts import Live
+from agentflow.core.control.demand import Demand
 from agentflow.core.control.limits.lapses import Asset, Lapse
 from agentflow.core.control.ready_queue import Head, position_of
 from agentflow.core.control.tables import Tables
@@ -101,7 +102,7 @@ def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
 
 def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     """Return whether a task could start once some running attempts have ended."""
-    holders = _holders(tables, waiter)
+    holders = holders_of(tables, waiter.demand)
     if not holders or not tables.rates.is_open(waiter.demand.rate):
         return False
     if not waiter.waiting.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
@@ -110,9 +111,9 @@ def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     return not any(_is_earlier(tables, tables.live[holder], waiter) for holder in holders)
 
 
-def _holders(tables: Tables, waiter: Head) -> list[AttemptId]:
+def holders_of(tables: Tables, demand: Demand) -> list[AttemptId]:
     """Return the attempts that have what a task lacks."""
-    demand, cap = waiter.demand, waiter.demand.cap
+    cap = demand.cap
     eligible = [worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(demand)]
     holders = [tables.gate.wanted[key] for key in demand.locks if key in tables.gate.wanted]
     capped = cap.function if cap and not tables.caps.is_open(cap) else None
