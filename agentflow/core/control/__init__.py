@@ -33,8 +33,8 @@ The package `limits` holds back tasks for locks, `max_running=` and `rate_limit=
 
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
 `attempts` (the running ones), `priorities` (changing them during a run), `turns` (which one is served), `queue_index` and
-`listings` (searching the queue), `contenders` (the tasks that are worth trying),
-`graph` (dependents and ranks), `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what
-must rerun with them), `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart),
-`snapshot` (serialization) and `prefetch` (only for replaying logs of disk format 1).
+`listings` (searching the queue), `contenders` (the tasks that are worth trying), `graph` (dependents and ranks),
+`added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what must rerun with them),
+`retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart), `snapshot` (serialization)
+and `prefetch` (only for replaying logs of disk format 1).
 """

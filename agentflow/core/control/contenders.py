@@ -23,7 +23,7 @@ from agentflow.core.control.limits.reservations import (
 from agentflow.core.control.limits.reserved_resources import ReservedResources
 from agentflow.core.control.listings import Amounts
 from agentflow.core.control.placement import WorkerState, least_loaded
-from agentflow.core.control.ready_queue import Capacities, Head, capacities_when_idle
+from agentflow.core.control.ready_queue import Capacities, Head, capacities_when_idle, position_of
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
@@ -89,8 +89,9 @@ class Contenders:
                 [each for each in classes if self._resources.is_reserved(worker, each.resources)]
             )
             heads = self._heads_within(partial(self._capacities_now, [worker]), rivals)
-            if any(self._slot_among([worker], head.demand) for head in heads):
-                self._resources.schedule_lapse(worker)
+            held_back = [head for head in heads if self._slot_among([worker], head.demand)]
+            if held_back:
+                self._resources.schedule_lapse(worker, min(held_back, key=position_of))
 
     def _heads_within(
         self, capacities: Capacities, classes: list[Demand], run: RunState | None = None
@@ -101,19 +102,19 @@ class Contenders:
         return [
             head
             for head in heads
-            if not (head.demand.rate and self._hold_back(reserved_permit(tables, head)))
+            if not (head.demand.rate and self._hold_back(head, reserved_permit(tables, head)))
         ]
 
     def _may_start(self, head: Head) -> bool:
         tables = self._tables
         if head.demand in self._passed_over or not tables.gate.is_open(head.demand.locks, tables.at):
             return False
-        return not self._hold_back(reserved_locks(tables, head))
+        return not self._hold_back(head, reserved_locks(tables, head))
 
-    def _hold_back(self, reservations: Iterable[Reservation]) -> bool:
+    def _hold_back(self, head: Head, reservations: Iterable[Reservation]) -> bool:
         """Schedule the lapses of the reservations against a task, and return whether there are any."""
         found = list(reservations)
-        schedule_lapses(self._tables, found)
+        schedule_lapses(self._tables, head, found)
         return bool(found)
 
     def _capacities(self, demand_class: Demand, row: Hashable) -> list[Amounts]:

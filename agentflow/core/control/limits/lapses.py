@@ -1,7 +1,7 @@
 """When reservations lapse.
 
-Law: an asset that a reservation has kept idle for `Rules.lapse_secs`, while a task waited for it, is not reserved again
-until a task has taken it. So no reservation causes a deadlock, whatever the running tasks wait for.
+Law: an asset that reservations have kept idle for `Rules.lapse_secs` in all, while one task waited for it, is not reserved
+again until a task has taken it. So no reservation causes a deadlock, whatever the running tasks wait for.
 
 The reservation is renewed the same time after that. Otherwise a backlog of brief tasks would get only one start per lapse.
 
@@ -29,16 +29,29 @@ class Asset(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     worker: NodeId = ""
 
 
-class Lapse(msgspec.Struct, array_like=True):
-    """The interval in which an asset is not reserved. It `ends` at `secs` after a task has taken the asset.
+class Lapse(msgspec.Struct, array_like=True, kw_only=True):
+    """The interval in which an asset is not reserved.
 
-    `owner` is the run and the task for which a resource was last reserved. It changes no decision.
+    Attributes
+    ----------
+    delay : float
+        How much longer the asset may be idle, from when the reservation next holds a task back.
+    secs : float
+        How long the lapse lasts after a task has taken the asset.
+    held_back : int
+        The queue position of the oldest task that the reservation has held back.
+    owner : tuple or None
+        The run and the task for which a resource was last reserved. It changes no decision.
+    begins, ends : float
+        They are `inf` until they are known.
     """
 
-    begins: float
+    delay: float
     secs: float
-    ends: float = math.inf
+    held_back: int
     owner: tuple[RunId, int] | None = None
+    begins: float = math.inf
+    ends: float = math.inf
 
 
 class Lapses:
@@ -54,20 +67,32 @@ class Lapses:
         lapse = self.of.get(asset)
         return lapse is not None and lapse.begins <= at
 
-    def schedule(self, asset: Asset, lapse: Lapse) -> None:
+    def is_in_use(self, asset: Asset) -> bool:
+        """Return whether tasks are passing a lapsed reservation of an asset."""
+        lapse = self.of.get(asset)
+        return lapse is not None and lapse.ends < math.inf
+
+    def schedule(self, asset: Asset, lapse: Lapse, at: float) -> None:
         """Record that a reservation holds a task back. A lapse that is scheduled earlier keeps its time."""
         known = self.of.setdefault(asset, lapse)
-        known.begins, known.secs = min((known.begins, known.secs), (lapse.begins, lapse.secs))
+        known.delay = min(known.delay, lapse.delay)
+        known.secs = min(known.secs, lapse.secs)
+        known.held_back = min(known.held_back, lapse.held_back)
         known.owner = lapse.owner
+        known.begins = min(known.begins, at + known.delay)
 
-    def take(self, options: TaskOptions, worker: NodeId, at: float) -> None:
-        """Record that a task was assigned, so that its assets are no longer idle."""
-        for asset in _assets_of(options, worker):
+    def take(self, options: TaskOptions, position: int, worker: NodeId, at: float) -> None:
+        """Record that the task at a queue position was assigned, so that its assets are no longer idle."""
+        for asset in filter(self.of.__contains__, _assets_of(options, worker)):
+            lapse = self.of[asset]
             if self.has_lapsed(asset, at):
-                lapse = self.of[asset]
                 lapse.ends = min(lapse.ends, at + lapse.secs)
+            elif position == lapse.held_back:
+                del self.of[asset]
             else:
-                self.of.pop(asset, None)
+                # The delay only pauses. A stream of urgent tasks would otherwise put the lapse off for ever.
+                lapse.delay = min(lapse.delay, lapse.begins - at)
+                lapse.begins = math.inf
 
     def renew(self, at: float, *, is_queue_empty: bool) -> None:
         """Drop the lapses that have ended. With an empty queue drop all: some remain when their tasks are cancelled."""

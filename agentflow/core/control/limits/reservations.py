@@ -3,8 +3,8 @@
 Otherwise other tasks could take each of them in turn for ever. A task reserves while running attempts hold the rest of
 what it needs. Those may run for hours, or wait for a task that the reservation holds back; `lapses` bounds the harm.
 
-A task whose rate limit is used up reserves nothing, since that may last for hours too. It keeps the next permit instead,
-until its locks are free.
+A task whose rate limit is used up reserves nothing, since that may last for hours too. When a permit becomes free, the task
+reserves that until its locks are free.
 """
 
 from __future__ import annotations
@@ -36,7 +36,8 @@ def reserved_locks(tables: Tables, head: Head) -> Iterator[Reservation]:
     """Yield a reservation for each of a task's locks that is kept free for another task."""
     for key in head.demand.locks:
         asset = Asset("lock", key)
-        yield from _reservation(tables, head, asset, _waiters(tables, asset))
+        waiters = (waiter for waiter in _waiters(tables, asset) if not _is_being_passed(tables, waiter))
+        yield from _reservation(tables, head, asset, waiters)
 
 
 def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
@@ -50,11 +51,11 @@ def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
     yield from _reservation(tables, head, asset, rivals)
 
 
-def schedule_lapses(tables: Tables, reservations: Iterable[Reservation]) -> None:
+def schedule_lapses(tables: Tables, head: Head, reservations: Iterable[Reservation]) -> None:
     """Record that these reservations hold a task back."""
     for asset, owner in reservations:
         secs = owner.waiting.run.rules.lapse_secs
-        tables.lapses.schedule(asset, Lapse(tables.at + secs, secs))
+        tables.lapses.schedule(asset, Lapse(delay=secs, secs=secs, held_back=head.waiting.order), tables.at)
 
 
 def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
@@ -79,6 +80,14 @@ def _reservation(tables: Tables, head: Head, asset: Asset, waiters: Iterable[Hea
 
 def _waiters(tables: Tables, asset: Asset) -> Iterator[Head]:
     return tables.queue.first_to_reserve(asset, tables.workers.values())
+
+
+def _is_being_passed(tables: Tables, waiter: Head) -> bool:
+    """Return whether the reservation of one of a task's locks has lapsed.
+
+    It then reserves none of them. Otherwise each could stay idle until it lapses while another is in use, in turn for ever.
+    """
+    return any(tables.lapses.is_in_use(Asset("lock", key)) for key in waiter.demand.locks)
 
 
 def _in_order(waiters: Iterable[Head]) -> list[Head]:

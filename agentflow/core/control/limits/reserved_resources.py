@@ -4,8 +4,8 @@ Otherwise small tasks would take each resource as it becomes free, and a large t
 
 These reservations lapse like those of locks. But resources are often held for hours, so a large task that was passed at
 every lapse would starve again. The delay of a lapse therefore grows: it is at least as long as the task had waited when
-the oldest holder started. For example, a task has waited since 0 s. Behind a holder that started before it, a lapse
-takes 25 s. Once all holders have started after 600 s, it takes 600 s.
+the oldest holder started. For example, a task has waited since 0 s. Behind a holder that started before it, the delay
+is 25 s. Once all holders have started after 600 s, it is 600 s.
 """
 
 from __future__ import annotations
@@ -72,13 +72,16 @@ class ReservedResources:
         """Return those of these workers on which a resource is reserved."""
         return [worker for worker in workers if self._names.get(worker.id)]
 
-    def schedule_lapse(self, worker: WorkerState) -> None:
+    def schedule_lapse(self, worker: WorkerState, held_back: Head) -> None:
         """Record that the reservation on a worker holds a task back."""
         waiting = self._owners[worker.id].waiting
-        begins = self._tables.at + self._delay(worker)
+        delay = self._delay(worker)
+        owner = waiting.run.id, waiting.task
         for name in self._names[worker.id]:
-            lapse = Lapse(begins, waiting.run.rules.lapse_secs, owner=(waiting.run.id, waiting.task))
-            self._tables.lapses.schedule(Asset("resource", name, worker.id), lapse)
+            lapse = Lapse(
+                delay=delay, secs=waiting.run.rules.lapse_secs, held_back=held_back.waiting.order, owner=owner
+            )
+            self._tables.lapses.schedule(Asset("resource", name, worker.id), lapse, self._tables.at)
 
     def _delay(self, worker: WorkerState) -> float:
         """Return how long the reservation on a worker may keep resources idle."""

@@ -129,6 +129,27 @@ def test_behind_a_long_holder_a_reservation_lapses_for_as_long_as_it_lasted(hold
     assert starts(began, "scoring") == [HOUR]
 
 
+@pytest.mark.parametrize(("holder", "reserver", "other"), STUCK.values(), ids=STUCK)
+def test_more_urgent_tasks_that_pass_a_reservation_do_not_put_its_lapse_off_for_ever(holder, reserver, other):
+    made = Load(slots=4)
+    made.submit(0, "parent", HIGH, 1, 1.0, polls="child", **holder)
+    made.submit(5, "reserver", MEDIUM, 1, 1.0, **reserver)
+    made.submit(10, "child", MEDIUM, 1, 1.0, **other)
+    for at in range(12, 300, 10):
+        made.submit(at, "scheduled", URGENT, 1, 1.0, **other)
+    assert 10 + LAPSE <= starts(made.run(), "child")[0] <= 10 + LAPSE + 4  # three of them take 1 s each
+
+
+def test_a_lapse_is_dropped_when_the_task_that_was_held_back_starts():
+    made = Load(slots=4)
+    made.submit(0, "unrelated", LOW, 2, 100.0, locks=("c",))
+    for at in 0, 26:
+        made.submit(at, "holder", LOW, 1, 10.0, locks=("a",))
+        made.submit(at + 1, "both", URGENT, 1, 1.0, locks=("a", "b"))
+        made.submit(at + 2, "other", LOW, 1, 20.0 if at else 1.0, locks=("b",))
+    assert starts(made.run(), "both") == [10, 36]
+
+
 def test_a_lapse_lasts_until_a_slot_is_free():
     made = Load(slots=2)
     made.submit(0, "training", HIGH, 1, HOUR, locks=("a",))
@@ -181,6 +202,17 @@ def wait_of_an_owner(seed, mine, theirs, rules=RULES):
 @pytest.mark.parametrize(("mine", "theirs"), [(URGENT, LOW), (MEDIUM, MEDIUM), (LOW, URGENT)])
 def test_a_task_starts_within_a_minute_of_its_turn_once_its_holders_take_at_most_10_s(seed, mine, theirs):
     assert wait_of_an_owner(seed, mine, theirs) <= 25 * max(0, theirs - mine) + 60
+
+
+@pytest.mark.parametrize("long_secs", [30.0, 34.0, 90.0])
+@pytest.mark.parametrize("third", [{"resources": cpu(8)}, {"cap": Cap("g", 1)}])
+def test_the_locks_of_a_task_do_not_go_on_lapsing_in_turn_after_a_long_holder(long_secs, third):
+    made = Load(slots=8)
+    made.submit(0, "long", LOW, 1, long_secs, locks=("a",))
+    made.submit(3, "mine", MEDIUM, 1, 1.0, locks=("a", "b"), **third)
+    for at, needs in enumerate([{"locks": ("a",)}, {"locks": ("b",)}, third], start=6):
+        made.submit(at, "backlog", MEDIUM, 50, 10.0, **needs)
+    assert starts(made.run(), "mine")[0] <= long_secs + 60
 
 
 @pytest.mark.parametrize("secs", [60.0, HOUR])
