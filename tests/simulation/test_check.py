@@ -211,7 +211,7 @@ def test_a_stale_read_is_found(elected, monkeypatch):
 
 
 def test_a_command_called_refused_that_took_effect_is_found(elected, monkeypatch):
-    def refuse(self, number, pending):
+    def refuse(self, number, pending, now):
         del self._pending[number]
         self._effects.append(clients.Answer(pending.token, af.NoQuorum("nothing was done, believe me")))
 

@@ -15,7 +15,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.control.rules import RULES
-from agentflow.execution.engines import engine_batch
+from agentflow.execution.engines import engine_batch, engine_calls
 from agentflow.execution.engines.engine_job import FIRST_POST_SECS
 from agentflow.execution.engines.on_dask import SCATTER_BYTES
 from agentflow.executors.timeouts import Stopwatch
@@ -38,6 +38,12 @@ def nothing_left_behind(watched):
     distributed.utils._offload_executor.submit(int).result()
     with watched(patience=60.0):
         yield
+
+
+@pytest.fixture(autouse=True)
+def inline_code(monkeypatch):
+    """Once other tests have imported many modules, their source would be scattered, and be lost with each worker."""
+    monkeypatch.setattr(engine_calls, "INLINE_CODE_BYTES", sys.maxsize)
 
 
 @contextlib.contextmanager
