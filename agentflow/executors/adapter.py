@@ -76,7 +76,7 @@ Ended: TypeAlias = Callable[[Returned | BaseException], None]
 
 
 class InputLost(Exception):
-    """A job did not begin because inputs are lost. The arguments are their positions."""
+    """A job did not begin because inputs are lost. The arguments are their positions, if the job was complete."""
 
 
 class JobLost(Exception):

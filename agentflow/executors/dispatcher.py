@@ -56,7 +56,7 @@ class EngineCall(abc.ABC):
 
     @abc.abstractmethod
     def prepare(self, capture: int) -> Job:
-        """Return the job, which keeps this many characters of output. It is called again if that is lost."""
+        """Return the job, which keeps this many characters of output. It is called again if that is lost, or after `InputLost`."""
 
     @abc.abstractmethod
     def read(self, returned: Returned) -> SentOutcome:
@@ -150,7 +150,14 @@ class Dispatcher:
             threads.start(next(self._steps), functools.partial(step, flight, *args), done)
 
     def _send(self, flight: Flight) -> None:
-        job = None if flight.is_stopped else flight.call.prepare(self._capture)
+        try:
+            job = None if flight.is_stopped else flight.call.prepare(self._capture)
+        except InputLost:
+            flight.losses += 1
+            if flight.losses >= BYSTANDER_DEATHS:
+                raise worker_died(self.adapter.name).error from None
+            self._step(self._sender, self._send, flight)
+            return
         if job is None or flight.is_stopped:  # preparing may have taken long
             flight.cancel()
             return

@@ -220,9 +220,8 @@ class EngineBatch(EngineCall):
 
     def suspect(self, deaths: int) -> None:  # noqa: D102
         orders = self.work.orders
-        if (
-            self.work.stopwatch is not None
-        ):  # the wait for a new worker, or for its turn there, is no run time
+        # The wait for a new worker, or for its turn there, is no run time.
+        if self.work.stopwatch is not None:
             self.work.stopwatch.reset()
         own = deaths if len(orders) == 1 else 0  # most calls of a batch had ended, or not begun
         for each in orders:

@@ -30,7 +30,7 @@ from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.stored_flow import SentHandles
 from agentflow.execution.worker.attempt import BatchContext
 from agentflow.execution.worker.call_runner import CallRunner, InputsLost, inputs_lost
-from agentflow.executors.adapter import Adapter
+from agentflow.executors.adapter import Adapter, InputLost
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
 from agentflow.objects.base import Reference
@@ -127,6 +127,13 @@ class _Load:
             self.references.append(reference)
             self.size_bytes += value.size
         return self.inputs[value]
+
+    def position_of_sent(self, sent: EngineValue) -> int:
+        """Like `position`, for a part of the call. If its worker has just died, the job has to be prepared again."""
+        try:
+            return self.position(sent)
+        except ObjectLost:
+            raise InputLost from None
 
     def send(self, parcel: Parcel) -> EngineValue:
         """Put a parcel on the engine, unless it is there."""
@@ -248,7 +255,7 @@ class Packer:
             return run.code
         if (sent := run.sent_code) is None or sent.is_lost:
             sent = run.sent_code = self.load.send(parcel_of(run.code, "the call"))
-        return self.load.position(sent)
+        return self.load.position_of_sent(sent)
 
     # --- Results of other tasks -------------------------------------------------------------------------------
 
@@ -387,7 +394,7 @@ class _LargeArguments:
                 return
             sent = self._load.send(parcel)
             argument.sent[bool(piece.borrowed)] = piece, sent
-        self.placed.append((self._load.position(sent), pieces.add(piece)))
+        self.placed.append((self._load.position_of_sent(sent), pieces.add(piece)))
 
 
 def _parts_of(call: Call) -> list[Any]:

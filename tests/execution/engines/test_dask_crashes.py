@@ -17,7 +17,7 @@ import agentflow as af
 from agentflow.core.control.rules import RULES
 from agentflow.execution.engines import engine_batch, engine_calls
 from agentflow.execution.engines.engine_job import FIRST_POST_SECS
-from agentflow.execution.engines.on_dask import SCATTER_BYTES
+from agentflow.execution.engines.on_dask import SCATTER_BYTES, DaskAdapter
 from agentflow.executors.timeouts import Stopwatch
 
 dask = pytest.importorskip("dask")
@@ -98,7 +98,7 @@ def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_
             assert "Dask has no worker" in explanation
             assert "is running" not in explanation
         (tmp_path / "go").touch()
-        client.cluster.scale(1)
+        client.cluster.scale(2)  # Dask may close another worker of the old name too
         assert run.result(timeout=SOON) is None
 
 
@@ -115,7 +115,7 @@ def test_the_timeout_of_a_call_stops_while_it_waits_to_be_sent_again(tmp_path, m
         )
         until(lambda: not client.cluster.workers)
         until(lambda: not stopwatches[0].has_begun)
-        client.cluster.scale(1)
+        client.cluster.scale(2)  # Dask may close another worker of the old name too
         assert run.result(timeout=SOON) == 2
 
 
@@ -200,3 +200,18 @@ def test_an_argument_is_sent_again_if_the_worker_dies_that_receives_it():
     with one_worker() as (client, cluster):
         client.run(lambda dask_worker: dask_worker.handlers.update(update_data=lambda **_: os._exit(1)))
         assert cluster.submit(len, bytes(SCATTER_BYTES)).result(timeout=PATIENCE_SECS) == SCATTER_BYTES
+
+
+def test_an_argument_is_sent_again_if_it_is_lost_before_its_job_is_submitted(monkeypatch):
+    scattered, put = [], DaskAdapter.put
+
+    def lose_the_first(self, value, size):
+        scattered.append(future := put(self, value, size))
+        if len(scattered) == 1:
+            future.cancel()
+        return future
+
+    monkeypatch.setattr(DaskAdapter, "put", lose_the_first)
+    with one_worker(processes=False) as (_, cluster):
+        assert cluster.submit(len, bytes(SCATTER_BYTES)).result(timeout=SOON) == SCATTER_BYTES
+    assert len(scattered) == 2
