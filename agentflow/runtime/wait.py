@@ -18,6 +18,9 @@ from typing import TYPE_CHECKING, Any, Protocol
 SLICE_SECS = 0.05 if os.name == "nt" else 1.0
 """The longest single wait. On Windows, waiting for a lock cannot be interrupted, so it is kept short."""
 
+SIGNAL_POLL_SECS = 0.1
+"""How long the handler of a signal may have to wait for a `SignalSafeEvent` to let it run."""
+
 FIRST_POLL_SECS, LONGEST_POLL_SECS = 0.001, 0.05
 """The first and the longest pause when polling without a signal."""
 
@@ -130,12 +133,15 @@ class SignalSafeEvent:
 
     def wait(self, timeout: float) -> bool:
         """Wait until the event is set, and return False on a timeout."""
-        try:
-            self._queue.get(timeout=timeout)
-        except queue.Empty:
-            return False
-        self._queue.put(None)
-        return True
+        limit = time.monotonic() + timeout
+        # A signal that another thread receives does not interrupt the wait, and only the main thread runs the handler.
+        while not self._is_set and (left := limit - time.monotonic()) > 0:
+            try:
+                self._queue.get(timeout=min(left, SIGNAL_POLL_SECS))
+            except queue.Empty:
+                continue
+            self._queue.put(None)  # for the other waiters
+        return self._is_set
 
 
 def wait_until(signal: Waitable | None, done: Callable[[], bool], timeout: float | None) -> bool:
