@@ -61,7 +61,8 @@ def test_a_test_that_reaches_only_the_wall_clock_limit_is_not_scored_and_says_so
 
 
 def test_a_submission_that_reaches_the_wall_clock_limit_while_it_loads_is_not_scored(monkeypatch, tmp_path):
-    (tmp_path / "ann.py").write_text(ECHO)
+    # It blocks, or it could be loaded before the grader looks at its clock.
+    (tmp_path / "ann.py").write_text(f"import threading\nthreading.Event().wait()\n{ECHO}")
     monkeypatch.setattr(connection, "time", SimpleNamespace(monotonic=lambda: 1e5 * time.monotonic()))
     with pytest.warns(UserWarning, match="was not loaded.*not scored for ann"):
         assert grade(tmp_path, delayed_by(None, 0)).points.isna().all()
