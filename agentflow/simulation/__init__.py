@@ -6,7 +6,7 @@ journal together determine the run, so any moment of it can be recomputed.
 
 `sim.run_for(5)`:
 
-1. `VirtualDriver.run_for` takes the next scheduled event: a message arrives, a timer fires or a task ends.
+1. The `VirtualDriver` takes the next scheduled event: a message arrives, a timer fires or a task ends.
 2. It sets the clock to that time, and the host passes the event to its state machine (see `agentflow.runtime`).
 3. If the run is checked as it proceeds, `WorldChecker.check_new` examines the new records every few steps.
 
@@ -20,7 +20,7 @@ journal together determine the run, so any moment of it can be recomputed.
 The modules:
 
 - The simulation: `simulation` (the public class), `backend`, `spec` (its settings), `world`, `simulated_host`, `requests`
-  (from clients), `ports` (the protocols between them), and `model_driver` (rounds and Byzantine nodes).
+  (from clients), `deferred_replies`, `ports` (the protocols between them), and `model_driver` (rounds and Byzantine nodes).
 - Agents: `agents` (their bus) and `agent_loop` (asyncio in virtual time).
 - Locks: `locks` (leases in virtual time) and `lock_handles` (`sim.lock`).
 - The package `replaying` records the user's actions, and rewinds and repeats a run.

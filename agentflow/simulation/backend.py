@@ -11,7 +11,6 @@ import contextlib
 import math
 import sys
 import threading
-from collections import deque
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
@@ -33,6 +32,7 @@ from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals
 from agentflow.runtime.wait import Waitable
+from agentflow.simulation.deferred_replies import DeferredReplies
 from agentflow.simulation.lock_handles import SimulatedLocks
 from agentflow.simulation.ports import running
 from agentflow.simulation.replaying.recording import Recorder, write_command, write_commands, write_retry
@@ -47,35 +47,6 @@ MAX_WAIT_SECS: Final = 3600.0
 
 QUIET_SECS: Final = 600.0
 """A run is considered stuck after this long without progress and with no event scheduled."""
-
-
-class DeferredReplies:
-    """Holds replies until the end of the step in which they arrive. It is true while any is still to come.
-
-    Their callbacks make requests, and a replay can repeat those only between steps. The backend's `turn` guards it.
-    """
-
-    def __init__(self) -> None:
-        self._awaited: dict[Callback, World] = {}
-        self._arrived: deque[tuple[Callback, Any, bool]] = deque()
-
-    def __bool__(self) -> bool:
-        return bool(self._awaited)
-
-    def defer(self, world: World, callback: Callback) -> Callback:
-        """Return a callback that leaves its replies to `pass_on`."""
-        self._awaited[callback] = world
-        return lambda reply, final: self._arrived.append((callback, reply, final))
-
-    def pass_on(self, world: World) -> None:
-        """Call the callbacks of the replies that have arrived. Those of a world that was rewound are dropped."""
-        self._awaited = {callback: its for callback, its in self._awaited.items() if its is world}
-        while self._arrived:
-            callback, reply, final = self._arrived.popleft()
-            if callback in self._awaited:
-                if final:
-                    del self._awaited[callback]
-                callback(reply, final)
 
 
 class VirtualBackend(Backend):
@@ -134,11 +105,7 @@ class VirtualBackend(Backend):
     def run_for(self, seconds: float) -> None:
         """Advance time by a duration."""
         with self.turn:
-            end = self.now + seconds
-            self._run_while_awaiting(end, sys.maxsize)
-            self.world.driver.go(end, sys.maxsize)
-            self.world.driver.now = max(self.now, end)
-            self._mark_instant_complete()
+            self.run_to(self.now + seconds)
 
     def run_to(self, time: float) -> None:
         """Advance time to an instant, and process all events at that instant."""
