@@ -98,7 +98,8 @@ class Lapses:
         """Drop the lapses that have ended. With an empty queue drop all: some remain when their tasks are cancelled."""
         if is_queue_empty:
             self.of = {}
-        self.of = {asset: lapse for asset, lapse in self.of.items() if at < lapse.ends}
+        else:
+            self.of = {asset: lapse for asset, lapse in self.of.items() if at < lapse.ends}
 
     def due(self, at: float) -> list[float]:
         """Return the times at which reservations will lapse."""
