@@ -80,6 +80,7 @@ def test_explain_and_diagnose_name_a_reservation_until_it_lapses(holder, owner, 
     sim.run_for(3)
     assert run.ok
     assert "reserved" not in sim.diagnose()
+    assert ("reserving it for less time" in run.explain()) == ("locks" in other)
 
 
 @pytest.mark.parametrize(

@@ -49,7 +49,7 @@ _ANY_WORKER: Final = Cause(Reason.RESOURCE, "a worker")
 _REMEDIES: Final = {
     Reason.RATE_LIMIT: "A higher rate_limit=, if the service allows it, would start them sooner",
     Reason.MAX_RUNNING: "A higher max_running= would run more of them at once",
-    Reason.LOCK: "Holding it for less time, or separate keys in locks=, would start them sooner",
+    Reason.LOCK: "Holding or reserving it for less time, or separate keys in locks=, would start them sooner",
     Reason.RESOURCE: "One more suitable worker{source} would start them sooner",
     Reason.MEMORY: "More memory, or smaller partitions, would let more of them run at once",
 }
