@@ -3,7 +3,7 @@
 import random
 
 from copy_scenes import copy_scenes
-from scenes import MOVING_SCENES, SCENES, SHARED_SCENES, talking_tasks
+from scenes import MOVING_SCENES, SCENES, SHARED_SCENES, competing_tasks, talking_tasks
 from thresholds import ALLOWANCE, FREE_MOVES, THRESHOLDS
 from writer import Writer, listed
 
@@ -52,6 +52,8 @@ def write_program(seed, on):
         session += talking_tasks(w)
     first_opening = opening(w)
     session += copy_scenes(w, seed)
+    if seed % 3 == 1:
+        session += competing_tasks(seed)
     steps += [first_opening, *session]
     if w.has_cache_folder and w.chance(0.6):
         # Restart, and run all cells again.

@@ -4,9 +4,10 @@ A scene takes the `Writer` and yields steps. Other scenes run between its steps,
 statements that are only right together, such as waiting for a run and then editing its input, form one step.
 """
 
+import random
 import sys
 
-from writer import CATCHING, TRAITS, listed
+from writer import CATCHING, RATE_LIMIT, TRAITS, listed
 
 SCENES = {}
 """Each scene with its weight."""
@@ -621,6 +622,31 @@ def talking_tasks(w):
 
 
 # --- calls in several places ------------------------------------------------------------------------------
+
+
+def competing_tasks(seed):
+    """Submit tasks that reserve what others use. It has its own generator, so the other scenes do not depend on it."""
+    rng = random.Random(f"competing {seed}")
+    yield "cluster.add_worker('large', max_tasks=3, resources={'memory': 8})"
+    runs = []
+    for number in range(rng.choice([3, 4, 5])):
+        name = f"competitor{number}"
+        options = listed(
+            f"locks={rng.choice([['left'], ['right'], ['left', 'right']])}",
+            rng.choice(["", "resources={'memory': 1 + i * 7 % 11 / 2}", "max_running=1", RATE_LIMIT]),
+            rng.choice(["", "priority='low'", "priority='urgent'"]),
+        )
+        yield (
+            f"def {name}(x):\n    with called(HERE, {name!r}, x) as n:\n"
+            f"        time.sleep({rng.choice([0, 0.002, 0.01])})\n        return n"
+        )
+        runs.append(f"[cluster.submit({name}, i, {options}) for i in range({rng.choice([2, 6, 12])})]")
+    yield (
+        "crowd = [cluster.submit(digest, i, resources={'memory': 8 - i * 5 % 23 / 3}) for i in range(20)]\n"
+        f"crowd += {' + '.join(runs)}\n"
+        "[run.explain() for run in crowd[::4]];"
+    )
+    yield "show(lambda: [run.result() for run in crowd])"
 
 
 def assigned_after_submission(w):

@@ -34,6 +34,7 @@ FREQUENT = ("writes", "reads what the initializer set")
 RAISING = ("fails", "fails once", "is early")
 RETRIES = "retries=2, backoff=af.Backoff(base_secs=0.002)"
 CATCHING = "return_exceptions=True"
+RATE_LIMIT = f"rate_limit='8/{RATE_PERIOD_SECS * 1000:.0f}ms'"
 OPTIONS = [
     ["priority='low'", "priority='high'", "priority='urgent'"],
     ["timeout=600"],
@@ -41,7 +42,7 @@ OPTIONS = [
     ["duration=0.1", "duration=30"],
     ["cache=False"],
     ["max_running=1", "max_running=2", "max_running=3"],
-    [f"rate_limit='8/{RATE_PERIOD_SECS * 1000:.0f}ms'"],
+    [RATE_LIMIT],
     ["locks=['db']"],
 ]
 EXECUTORS = ("threads", "processes", "auto")
