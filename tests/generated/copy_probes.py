@@ -42,7 +42,9 @@ def has_values_in_memory(cluster):
     trial = probes.trial
     if not trial.is_oracle:
         return trial.expected.popleft()
-    trial.expected.append(cluster.settings.keys().isdisjoint({"objects", "memory_limit", "home"}))
+    is_on_engine = not isinstance(cluster.settings.get("executor", "threads"), str)
+    has_store = not cluster.settings.keys().isdisjoint({"objects", "memory_limit", "home"})
+    trial.expected.append(not (is_on_engine or has_store))
     return trial.expected[-1]
 
 
