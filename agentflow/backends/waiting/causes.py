@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum, auto
+from math import inf
 from typing import Final, NamedTuple
 
 import msgspec
 
-from agentflow.core.control.commands import TaskOptions
+from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
 from agentflow.core.control.placement import TOLERANCE, WorkerState
 from agentflow.core.control.plane import Plane
@@ -88,6 +89,7 @@ class Occupant(NamedTuple):
     run: RunState
     options: TaskOptions
     worker: NodeId
+    assigned: float
     has_started: bool
     has_ended: bool = False
     """It keeps the slot until the masters learn of that."""
@@ -98,7 +100,8 @@ class _Room(NamedTuple):
 
     has_workers: bool
     has_slot: bool
-    has_resources: bool
+    short_since: float
+    """When the oldest user of the task's resources was assigned; `inf` if enough of them are free."""
     has_calls: bool
     slots: Mapping[RunId, float]
     largest: RunId
@@ -141,8 +144,11 @@ class Moment:
         if not any(each.has_started and not each.has_ended for each in occupants):
             # `held` sums up a whole run. At this instant no call used a core, the GIL or memory.
             self._held = dict.fromkeys(self._held, Cause(Reason.STARTING))
-        self._locked = {key for each in occupants for key in each.options.locks}
-        self._capped = Counter(each.options.cap.function for each in occupants if each.options.cap)
+        self._locked = {key: each.assigned for each in occupants for key in each.options.locks}
+        self._capped: defaultdict[str, list[float]] = defaultdict(list)
+        for each in occupants:
+            if each.options.cap:
+                self._capped[each.options.cap.function].append(each.assigned)
         self._rooms: dict[object, _Room] = {}
 
     def of_assigned(self, run: RunState, options: TaskOptions) -> Cause:
@@ -163,11 +169,12 @@ class Moment:
         # A worker that registers again forgets its earlier life, so in the past a limit is the likelier cause.
         if not room.has_workers and (self._past is None or not limits):
             return Cause(Reason.RESOURCE, _needs(options))
-        for limit, is_reached in limits.items():
-            if is_reached:
-                return limit
-        if room.has_workers and not room.has_resources:
+        # Of several things that a task lacks, the one that has been held longest. Brief tasks may use the others in turn.
+        since = min(limits.values(), default=inf)
+        if room.short_since < since:
             return Cause(Reason.RESOURCE, _needs(options))
+        if since < inf:
+            return min(limits, key=limits.__getitem__)
         if room.has_workers and not room.has_slot:
             is_starting = not room.has_calls and room.largest == run.id and run.id not in self._held
             return Cause(Reason.STARTING) if is_starting else self._slot_holder(run, room)
@@ -183,20 +190,32 @@ class Moment:
         """Return why the run that a cause names leaves its slots idle, if it does; otherwise the cause itself."""
         return self._held.get(cause.run, cause)
 
-    def _limits(self, options: TaskOptions) -> dict[Cause, bool]:
-        """Return a task's limits, each with whether it is known to be reached."""
-        plane, is_present, found = self._plane, self._past is None, {}
+    def _limits(self, options: TaskOptions) -> dict[Cause, float]:
+        """Return a task's limits, each with the time of its oldest holder; `inf` unless it is known to be reached."""
+        found = {}
         if locks := options.locks:
-            is_closed = is_present and not plane.gate.is_open(locks, plane.at)
-            found[Cause(Reason.LOCK, ", ".join(locks))] = is_closed or not self._locked.isdisjoint(locks)
+            found[Cause(Reason.LOCK, ", ".join(locks))] = self._locked_since(locks)
         if cap := options.cap:
-            calls = plane.caps.taken(cap.function) if is_present else self._capped[cap.function]
-            found[Cause(Reason.MAX_RUNNING, _short(cap.function))] = calls >= cap.count
+            found[Cause(Reason.MAX_RUNNING, _short(cap.function))] = self._capped_since(cap)
         if rate := options.rate:
-            found[Cause(Reason.RATE_LIMIT, _short(rate.function))] = is_present and not plane.rates.is_open(
-                rate
-            )
+            found[Cause(Reason.RATE_LIMIT, _short(rate.function))] = self._used_up_since(rate)
         return found
+
+    def _locked_since(self, locks: tuple[str, ...]) -> float:
+        is_closed = self._past is None and not self._plane.gate.is_open(locks, self._plane.at)
+        held = [self._locked[key] for key in locks if key in self._locked]
+        return min(held, default=-inf if is_closed else inf)  # the holder may be outside the cluster
+
+    def _capped_since(self, cap: Cap) -> float:
+        running = self._capped[cap.function]
+        calls = self._plane.caps.taken(cap.function) if self._past is None else len(running)
+        return min(running, default=-inf) if calls >= cap.count else inf
+
+    def _used_up_since(self, rate: Rate) -> float:
+        meter = self._plane.rates.meter(rate)
+        if self._past is not None or meter is None or self._plane.rates.is_open(rate):
+            return inf
+        return meter.expiries[0] - rate.period if meter.expiries else self._plane.at
 
     def _slot_holder(self, run: RunState, room: _Room) -> Cause:
         if room.slots.get(run.id, 0.0) >= room.slots.get(room.largest, 0.0):
@@ -218,11 +237,13 @@ class Moment:
         able = [each for each in self._plane.workers.values() if self._is_open(each) and each.meets(demand)]
         slots: defaultdict[RunId, float] = defaultdict(float)
         has_slot = has_resources = has_calls = False
+        used_since: dict[str, float] = {}
         for worker in able:
             free_slots, free = float(worker.slots), defaultdict(float, worker.total)
             for each in self._on[worker.id]:
                 for name, amount in each.options.resources:
                     free[name] -= amount
+                    used_since[name] = min(each.assigned, used_since.get(name, inf))
                 if each.run.level < level:  # a task lends its slot to the runs that it waits for
                     continue
                 share = each.options.share
@@ -234,7 +255,8 @@ class Moment:
             has_slot |= free_slots + TOLERANCE >= 1
             has_resources |= all(free[name] + TOLERANCE >= amount for name, amount in options.resources)
         largest = max(slots, key=slots.__getitem__, default="")
-        return _Room(bool(able), has_slot, has_resources, has_calls, slots, largest)
+        oldest = min((used_since.get(name, inf) for name, _ in options.resources), default=inf)
+        return _Room(bool(able), has_slot, inf if has_resources else oldest, has_calls, slots, largest)
 
     def _is_open(self, worker: WorkerState) -> bool:
         if self._past is None:

@@ -97,7 +97,13 @@ class Account:
     def moment(self) -> Moment:
         """What occupies the slots."""
         occupants = [
-            Occupant(live.run, live.run.option(live.task), live.worker.id, attempt in self.started.attempts)
+            Occupant(
+                live.run,
+                live.run.option(live.task),
+                live.worker.id,
+                live.assigned,
+                attempt in self.started.attempts,
+            )
             for attempt, live in self.started.heads.items()
         ]
         return Moment(self.plane, occupants, self.held, has_leader=self._has_leader)

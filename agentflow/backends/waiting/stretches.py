@@ -128,7 +128,9 @@ def _moments(
         for at in range(bisect_left(times, each.assigned), bisect_left(times, each.freed)):
             has_started = each.started <= times[at]
             has_ended = each.finished <= times[at]
-            occupants[at].append(Occupant(each.run, options, each.worker, has_started, has_ended))
+            occupants[at].append(
+                Occupant(each.run, options, each.worker, each.assigned, has_started, has_ended)
+            )
     for time, then in zip(times, occupants, strict=True):
         has_leader = not any(start <= time < end for start, end in leaderless)
         yield Moment(account.plane, then, account.held, has_leader=has_leader, past=time)

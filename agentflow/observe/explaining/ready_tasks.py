@@ -9,9 +9,7 @@ from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
-from agentflow.core.control.limits.reservations import holders_of
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.observe.explaining.findings import Finding, some
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
@@ -95,29 +93,14 @@ def _limited(
     """Report the lock, cap or rate limit that keeps a task waiting, if there is one."""
     plane, options = snapshot.plane, run.option(task)
     if cause.reason is Reason.LOCK and not plane.gate.is_open(options.locks, plane.at):
-        if _waits_longest_for_lock(plane, options):
-            return lock_held(snapshot, run, task, waits)
-        if options.cap is None or plane.caps.is_open(options.cap):
-            return None  # it lacks resources
-    if (
-        cause.reason in (Reason.LOCK, Reason.MAX_RUNNING)
-        and options.cap
-        and not plane.caps.is_open(options.cap)
-    ):
+        return lock_held(snapshot, run, task, waits)
+    if cause.reason is Reason.MAX_RUNNING and options.cap and not plane.caps.is_open(options.cap):
         return capped(snapshot, options.cap, waits, facts)
     if cause.reason is Reason.RATE_LIMIT and options.rate and not plane.rates.is_open(options.rate):
         return rate_limited(snapshot, options.rate, waits, facts)
     if options.locks or options.rate:
         return reserved_lock_or_permit(snapshot, queued_task(plane, run, task), waits, facts)
     return None
-
-
-def _waits_longest_for_lock(plane: Plane, options: TaskOptions) -> bool:
-    """Return whether a lock is the longest held of what a task lacks. While its reservation lapses, brief tasks take it."""
-    holders = holders_of(plane.tables, demand_of(options))
-    lock_holders = [plane.gate.wanted[key] for key in options.locks if key in plane.gate.wanted]
-    # Attempts are numbered in the order of their assignment.
-    return not lock_holders or min(holders) in lock_holders
 
 
 def held_back(account: Account, cause: Cause) -> str:

@@ -89,6 +89,7 @@ def test_explain_and_diagnose_name_a_reservation_until_it_lapses(holder, owner, 
         ({"resources": {"gpu": 1}}, {"resources": {"gpu": 1}, "locks": ["db"]}, "in_use", "'long' is using"),
         ({"max_running": 1}, {"max_running": 1, "locks": ["db"]}, "max_running", "max_running=1 is reached"),
         ({"locks": ["a"]}, {"locks": ["a", "db"]}, "lock", "'a', 'db': 'long' of run-1 holds 'a' on"),
+        ({"rate_limit": "1/h"}, {"rate_limit": "1/h", "locks": ["db"]}, "rate_limit", "rate limit"),
     ],
 )
 def test_a_task_whose_reservation_has_lapsed_blames_the_holder_that_has_run_longest(
@@ -106,6 +107,21 @@ def test_a_task_whose_reservation_has_lapsed_blames_the_holder_that_has_run_long
     assert said in run.explain("mine")
     assert said in sim.diagnose()
     assert "force_release('db')" not in run.explain("mine")
+    assert "for the lock db" not in run.explain()
+
+
+@pytest.mark.parametrize(
+    ("options", "said"), [({"resources": {"gpu": 1}}, "for gpu=1"), ({"max_running": 1}, "for max_running=")]
+)
+def test_a_finished_run_does_not_blame_a_lock_that_brief_tasks_used_while_it_waited(options, said):
+    sim = af.Simulation(masters=1, workers=0, seed=1)
+    sim.add_worker(gpu_count=1)
+    sim.submit(call_service, duration=300, **options)
+    sim.run_for(3)
+    run = sim.submit(call_service, locks=["db"], duration=1, **options)
+    sim.map(abs, range(200), locks=["db"], duration=2)
+    assert said in run.wait().explain()
+    assert "the lock" not in run.explain()
 
 
 def test_the_scores_that_are_shown_put_an_urgent_task_above_an_old_backlog():

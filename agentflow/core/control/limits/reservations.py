@@ -111,7 +111,7 @@ def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
 
 def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     """Return whether a task could start once some running attempts have ended."""
-    holders = holders_of(tables, waiter.demand)
+    holders = _holders_of(tables, waiter.demand)
     if not holders or not tables.rates.is_open(waiter.demand.rate):
         return False
     if not waiter.waiting.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
@@ -120,7 +120,7 @@ def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     return not any(_is_earlier(tables, tables.live[holder], waiter) for holder in holders)
 
 
-def holders_of(tables: Tables, demand: Demand) -> list[AttemptId]:
+def _holders_of(tables: Tables, demand: Demand) -> list[AttemptId]:
     """Return the attempts that have what a task lacks."""
     cap = demand.cap
     eligible = [worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(demand)]
