@@ -534,3 +534,9 @@ def test_a_pymysql_that_would_ignore_the_tls_options_is_refused_only_with_them(v
             DistributedLock(f"{url}?{option}")
     for options in ("", "?ssl_disabled=true", "?charset=utf8mb4"):
         assert DistributedLock(url + options).url.endswith(f"/db{options}")
+
+
+@pytest.mark.parametrize("rest", ["ann:a%00b@db/x", "a%00n@db/x", "db/x\0", "db/x?host=a&host=b%00"])
+def test_a_nul_that_would_cut_off_the_port_is_refused(rest):
+    with pytest.raises(InvalidConfig, match="NUL character"):
+        dialect_for(f"postgresql://{rest}")

@@ -10,6 +10,7 @@ import re
 from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from agentflow._util.url_secrets import PASSWORD_OPTION, hide_secrets
@@ -47,6 +48,7 @@ def dialect_for(url: str | URL) -> tuple[Dialect, URL]:
         The driver's package is not installed.
     """
     parsed = _parse(url)
+    _check_has_no_nul(parsed)
     backend, _, driver = parsed.drivername.partition("+")
     options = url.partition("?")[2] if backend == "sqlite" and isinstance(url, str) else ""
     if any("=" not in option for option in options.split("&") if option):
@@ -93,6 +95,13 @@ def _parse(url: str | URL) -> URL:
         "in a password '@' as %40 and '&' as %26",
         field="url",
     )
+
+
+def _check_has_no_nul(url: URL) -> None:
+    """Refuse a NUL character. libpq would ignore the settings after it, and connect to its default port."""
+    parts = chain((url.username, url.password, url.host, url.database), *url.normalized_query.values())
+    if any("\0" in part for part in parts if part):
+        raise InvalidConfig("a lock's URL must not contain a NUL character; remove the %00", field="url")
 
 
 def _sqlite_file(url: str, parsed: str | None) -> str | None:
