@@ -16,8 +16,18 @@ _ABOUT_CAPACITY: Final = ("full", "next", "shared_core")
 """The findings that advise more slots or cores, or promise a start."""
 
 
+def retry_in_doubt(run: RunFacts) -> str:
+    """Say that a run's retry has timed out, and has no answer yet."""
+    return (
+        f"{run.id} may be running again: the masters have not yet said whether its retry took effect. Restart masters "
+        "or heal the network, then wait again"
+    )
+
+
 def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
     """Explain a run's time, and then its state. `ends` are its final tasks and maps."""
+    if run.doubtful_retries:
+        return Explanation([Finding("unknown", f"{retry_in_doubt(run)}.", {"bottleneck": "unknown"})])
     status = run_status(run)
     findings = _state(run, status, ends)
     if status.verdict.is_stopped:
@@ -44,7 +54,11 @@ def _state(run: RunFacts, status: RunStatus, ends: tuple[TaskId, ...]) -> tuple[
         has_joined = ends[0].endswith(JOINED_SUFFIX) and findings[0].cause == "completed"
         return (Finding("completed", "", findings[0].facts),) if has_joined else findings
     if not status.verdict.text:
-        return (Finding("unknown", f"No master has a record of {run.id}, so its times are not available."),)
+        return (
+            Finding(
+                "unknown", f"No available master has a record of {run.id}, so its times are not available."
+            ),
+        )
     if run.backend.closed and not SETTLED.issuperset(states):
         return (Finding("closed", snapshot_of(run.backend).closed),)
     if StateCode.RUNNING in states:

@@ -44,6 +44,7 @@ class RunFacts(Protocol):
     states: bytearray
     left: int
     done: bool
+    doubtful_retries: set[object]
     errors: dict[int, TaskFailure]
     roots: dict[int, int]
     revision: Revision

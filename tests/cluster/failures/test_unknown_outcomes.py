@@ -44,6 +44,8 @@ def test_a_read_after_a_retry_has_timed_out_waits_for_its_outcome(sim, fault, re
     assert not run.done
     with pytest.raises(af.TimedOut, match="whether its retry took effect"):
         run.result(timeout=1)
+    assert "whether its retry took effect" in run.explain()
+    assert "its retry may have taken effect" in repr(run)
     repair()
     if fault == "request lost":
         with pytest.raises(af.TaskCancelled):
