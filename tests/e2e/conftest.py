@@ -39,7 +39,7 @@ class Reader(Sheet):
         while "<agentflow-view" in nbformat.writes(saved := self.save()):
             assert time.monotonic() < limit, "a live view has left no picture"
             time.sleep(0.2)
-        self.page.evaluate(
+        self.evaluate(
             "() => window.jupyterapp.shell.currentWidget.sessionContext.shutdown().then(() => true)"
         )
         return saved

@@ -7,7 +7,7 @@ import time
 
 import pytest
 from lab import SOON_MS, write_notebook
-from playwright.sync_api import expect
+from playwright.sync_api import Error, expect
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -57,7 +57,7 @@ def test_a_view_outlives_its_run_its_cluster_and_the_page(sheet):
     book.open()
     failure.click()
     expect(book.at("af-traceback")).to_contain_text("ValueError: row 3 has no price")
-    book.page.evaluate(RESTART)
+    book.evaluate(RESTART)
     book.open()
     expect(book.page.locator(".agentflow img:visible")).to_have_count(2)
     assert book.page.locator(".af-live").count() == 0
@@ -72,7 +72,7 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
     assert book.run()
     expect(book.at("af-cluster")).to_contain_text("quorum 3 of 3")
     pictured(book, 2)
-    book.page.evaluate(RESTART)
+    book.evaluate(RESTART)
     expect(book.at("af-cluster")).to_contain_text("This is the last state that it sent")
     first, second = pictured(book, 2)
     assert first["text/html"].count("<img") == 2
@@ -86,7 +86,7 @@ def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()
     expect(book.at("af-cluster")).to_contain_text("quorum 3 of 3")
-    book.page.evaluate(SHUTDOWN)
+    book.evaluate(SHUTDOWN)
     expect(book.page.locator(".agentflow img:visible")).to_have_count(1)
     pictured(book, 1)
 
@@ -171,3 +171,10 @@ def test_a_notebook_executed_with_nobody_looking_has_pictures_as_html(tmp_path, 
     assert "widget-view+json" not in page
     assert "widget-state+json" not in page, "half a megabyte that nobody reads"
     assert "19 done" in page, "the run's still shows its end"
+
+
+def test_a_page_that_never_answers_fails_a_test_instead_of_blocking_the_suite(sheet):
+    book = sheet("1")
+    assert book.evaluate("async number => number + 1", 1) == 2
+    with pytest.raises(Error, match="Timeout"):
+        book.evaluate("() => new Promise(() => {})", timeout_ms=500)

@@ -18,6 +18,9 @@ SOON_MS = 90_000
 """The timeout for any action on a page. It is long because the machine may be busy."""
 expect.set_options(timeout=SOON_MS)
 
+CELLS_MS = 500_000
+"""The timeout for anything that may run cells."""
+
 START_SECS = 180
 FLAGS = [
     "--no-sandbox",
@@ -52,6 +55,11 @@ IS_READY = """name => {
         kernel()?.requestKernelInfo().catch(() => {});
     }, 2000);
     return isReady();
+}"""
+CLOSE = """async () => {
+    const shown = window.jupyterapp.shell.currentWidget;
+    await shown.sessionContext.shutdown();
+    shown.dispose();
 }"""
 STATE = """() => {
     const shown = window.jupyterapp?.shell?.currentWidget;
@@ -200,7 +208,7 @@ class Sheet:
             write_notebook(self.path, cells)
         # A dialog from an earlier test, such as the one about a dead kernel, would keep the focus from the notebook.
         if page.url.startswith(lab.url) and not page.locator(".jp-Dialog").count():
-            assert self.command("docmanager:open", {"path": name})
+            assert self.command("docmanager:open", {"path": name}, SOON_MS)
             self._ready()
         else:
             self.open()
@@ -229,13 +237,19 @@ class Sheet:
             # By default Playwright polls at every frame, and so makes the browser produce 60 a second.
             self.page.wait_for_function(IS_READY, arg=self.name, polling=100)
         except Error as error:
-            raise TimeoutError(f"{self.name} is not ready: {self.page.evaluate(STATE)}") from error
+            raise TimeoutError(f"{self.name} is not ready: {self.evaluate(STATE)}") from error
 
-    def command(self, name, args=None):
+    def evaluate(self, function, arg=None, timeout_ms=SOON_MS):
+        """Like `Page.evaluate`, which has no timeout: a dialog or a stalled navigation would block it for ever."""
+        boxed = f"arg => Promise.resolve(arg).then({function}).then(value => [value])"
+        return self.page.wait_for_function(boxed, arg=arg, timeout=timeout_ms).json_value()[0]
+
+    def command(self, name, args=None, timeout_ms=CELLS_MS):
         """Run a command of JupyterLab and wait for it."""
-        return self.page.evaluate(
+        return self.evaluate(
             "([name, args]) => window.jupyterapp.commands.execute(name, args || {}).then(() => true, () => false)",
             [name, args],
+            timeout_ms,
         )
 
     def run(self):
@@ -248,7 +262,7 @@ class Sheet:
 
     def save(self):
         """Save the notebook, and return the saved contents."""
-        assert self.command("docmanager:save")
+        assert self.command("docmanager:save", timeout_ms=SOON_MS)
         return nbformat.read(self.path, as_version=4)
 
     def at(self, testid):
@@ -260,7 +274,7 @@ class Sheet:
 
         The kernel aborts a request that arrives while a cell is failing, so such a request is retried.
         """
-        return self.page.evaluate(
+        return self.evaluate(
             """async (code) => {
                 const kernel = window.jupyterapp.shell.currentWidget.sessionContext.session.kernel;
                 for (;;) {
@@ -275,19 +289,18 @@ class Sheet:
                 }
             }""",
             code,
+            CELLS_MS,
         )
 
     def close(self):
         """Shut down the kernel and close the notebook. The page stays open."""
         for event, listener in self.listeners.items():
             self.page.remove_listener(event, listener)
-        self.page.evaluate(
-            """async () => {
-                const shown = window.jupyterapp.shell.currentWidget;
-                await shown.sessionContext.shutdown();
-                shown.dispose();
-            }"""
-        )
+        try:
+            self.evaluate(CLOSE)
+        except Error:
+            self.page.goto("about:blank")  # so that the next test loads JupyterLab again
+            raise
 
 
 @contextlib.contextmanager
