@@ -14,6 +14,7 @@ pytest_plugins = [
     "suites",
     "isolation",
     "retries",
+    "timeouts",
     "cpu_times",
     "logged_exceptions",
     "cluster_fixtures",

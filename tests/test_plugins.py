@@ -1,4 +1,4 @@
-"""The plugins in `support` isolate files, retry few tests, notice logged exceptions, and select and order the files."""
+"""The plugins in `support` isolate files, retry few tests, end hangs, notice logged exceptions, and select and order files."""
 
 import os
 import re
@@ -53,6 +53,39 @@ def test_only_tests_of_outside_servers_are_retried_and_only_a_few(tmp_path, data
     assert summary in done.stdout
     assert all(f"TimeoutError: late {number}" in done.stdout for number in range(count))
     assert all(f"waiting for {number}" in done.stdout for number in range(count))
+
+
+HANGS_AFTER_A_FAILURE = """
+import threading
+import pytest
+
+tried = []
+
+@pytest.fixture
+def server():
+    yield
+    threading.Event().wait()
+
+def test_teardown(server):
+    raise ValueError("no answer")
+
+@pytest.mark.parametrize("database", ["postgresql"])
+def test_retry(database):
+    if tried:
+        threading.Event().wait()
+    tried.append(database)
+    raise ValueError("no answer")
+"""
+
+
+@pytest.mark.parametrize("name", ["test_teardown", "test_retry"])
+def test_the_timeout_ends_a_hang_that_follows_a_failure(tmp_path, name):
+    (tmp_path / "test_hangs.py").write_text(HANGS_AFTER_A_FAILURE)
+    plugins = ("retries", "timeouts", "rerunfailures", "timeout")
+    done = run_pytest(tmp_path, "--timeout=2", f"-k={name}", plugins=plugins)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "ValueError: no answer" in done.stdout
+    assert "Failed: Timeout" in done.stdout
 
 
 LOGS = """
