@@ -178,3 +178,15 @@ def test_a_page_that_never_answers_fails_a_test_instead_of_blocking_the_suite(sh
     assert book.evaluate("async number => number + 1", 1) == 2
     with pytest.raises(Error, match="Timeout"):
         book.evaluate("() => new Promise(() => {})", timeout_ms=500)
+
+
+def test_a_dialog_of_the_browser_is_reported_and_blocks_neither_the_page_nor_a_reload(sheet):
+    book = sheet("1")
+    book.evaluate("() => alert('injected')")
+    assert book.problems == ["a dialog: injected"]
+    book.problems.clear()
+    book.page.locator(".jp-Cell").first.click()  # the browser asks only someone who has used the page
+    assert book.run()
+    with book.page.expect_event("dialog") as unsaved:
+        book.open()
+    assert unsaved.value.type == "beforeunload"

@@ -224,7 +224,6 @@ run = cluster.submit(flow)
 cluster""",
         "run",
     )
-    book.page.on("dialog", lambda dialog: book.problems.append(f"a dialog: {dialog.message}"))
     assert book.run()
     expect(book.at("af-cluster")).to_contain_text("<img src=x onerror=alert(1)>")
     expect(book.at("af-run")).to_contain_text("<img src=x onerror=alert(1)>")

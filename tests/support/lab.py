@@ -201,7 +201,13 @@ class Sheet:
         self.lab, self.page, self.name = lab, page, name
         self.path = lab.root / name
         self.problems, self.strangers = [], []
-        self.listeners = {"console": self._console, "pageerror": self._error, "request": self._request}
+        # A test adds no listener to the page, where it would stay for the tests that follow.
+        self.listeners = {
+            "console": self._console,
+            "dialog": self._dialog,
+            "pageerror": self._error,
+            "request": self._request,
+        }
         for event, listener in self.listeners.items():
             page.on(event, listener)
         if cells is not None:
@@ -215,6 +221,14 @@ class Sheet:
 
     def _error(self, error):
         self.problems.append(f"page error: {error}")
+
+    def _dialog(self, dialog):
+        """Answer a dialog of the browser. While there is a listener, Playwright does not, and the page is blocked."""
+        if dialog.type == "beforeunload":  # a view's last picture may arrive after the notebook was saved
+            dialog.accept()
+        else:
+            self.problems.append(f"a dialog: {dialog.message}")
+            dialog.dismiss()
 
     def _console(self, message):
         # JupyterLab's own debugger logs errors when a kernel shuts down.
