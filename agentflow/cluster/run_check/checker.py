@@ -12,10 +12,10 @@ from agentflow.cluster.run_check.changes import Change, Changes
 from agentflow.cluster.run_check.closeness import Closeness
 from agentflow.cluster.run_check.comparison import Mismatch, compare
 from agentflow.cluster.run_check.findings import Cause, Finding, Names, Wording, with_cause
-from agentflow.cluster.run_check.outcomes import Outcomes, Raised, Traces
+from agentflow.cluster.run_check.outcomes import Outcomes, Raised, ReturnedCalls, Traces
 from agentflow.cluster.run_check.progress import CheckLine
 from agentflow.cluster.run_check.sampling import choose_sample
-from agentflow.cluster.run_check.survey import Function, GroupKey, Survey, Target
+from agentflow.cluster.run_check.survey import Function, GroupKey, Source, Survey, Target
 from agentflow.cluster.run_check.verdict import RunVerdict, Tally, verdict_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.errors import AgentflowError
@@ -97,6 +97,8 @@ class _Judge:
         self.tally.repeated[group] += 1
         if in_run is not None:
             self.tally.with_values.add(function)
+        if group.source is Source.REUSE and type(here) is ReturnedCalls:
+            return self._wording.reused_workflow(target, group)
         mismatch = _compare_outcomes(in_run, here)
         if mismatch is not None and follows_earlier:
             is_clear = mismatch.closeness is not Closeness.UNCLEAR

@@ -164,6 +164,15 @@ class Wording:
         advice = "Submit the work again, and check that run."
         return Finding(group, Cause.UNAVAILABLE, self._run.ids[target.task], headline, (), advice)
 
+    def reused_workflow(self, target: Target, group: GroupKey) -> Finding:
+        """Word why a call that returns a workflow cannot be compared with a result that the run has reused."""
+        headline = (
+            f"{self._call_text(target)} could not be checked: it returns a workflow, and the run has only that "
+            "workflow's result, from an earlier run."
+        )
+        advice = "Check the earlier run, or submit the work without reuse= and check that run."
+        return Finding(group, Cause.UNAVAILABLE, self._run.ids[target.task], headline, (), advice)
+
     def on_edits(self, target: Target) -> list[str]:
         """Say so if the function of a call is not the one that its name refers to."""
         edited = superseded([self._survey.call_of(target.task).fn])

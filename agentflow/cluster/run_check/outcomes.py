@@ -61,6 +61,10 @@ class ReturnedCall(NamedTuple):
     kwargs: dict[str, Any]
 
 
+class ReturnedCalls(dict[str, ReturnedCall]):
+    """The outcome of a call that returned a workflow: the tasks of that workflow, by id."""
+
+
 class Traces(NamedTuple):
     """What a call may change without returning it: the global generators, and the variables that its function reads."""
 
@@ -189,6 +193,8 @@ def _raised_from(text: str) -> Raised:
     return Raised.of(ErrorReport(kind, message))
 
 
-def _calls_in(table: CallTable) -> dict[str, ReturnedCall]:
+def _calls_in(table: CallTable) -> ReturnedCalls:
     calls = ((task, table.calls[at]) for task, at in table.position.items())
-    return {task: ReturnedCall(name_of(call.fn), call.args, call.kwargs) for task, call in calls if call}
+    return ReturnedCalls(
+        (task, ReturnedCall(name_of(call.fn), call.args, call.kwargs)) for task, call in calls if call
+    )

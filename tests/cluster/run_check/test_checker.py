@@ -201,6 +201,20 @@ def test_a_returned_workflow_is_compared_and_so_are_its_tasks(cluster, to_sunday
     assert "result['abs[3]'].args[0]" in str(verdict)
 
 
+@pytest.mark.parametrize("is_dynamic", [False, True])
+def test_the_reused_result_of_a_returned_workflow_is_no_difference(cluster, is_dynamic):
+    def plans():
+        flow = af.Workflow()
+        flow.map(lambda _: two_steps(), flow.add(list, YEARS[:1]) if is_dynamic else YEARS[:1], id="plan")
+        return flow
+
+    first = cluster.submit(plans()).wait()
+    assert first.check(None)
+    verdict = cluster.submit(plans(), reuse=first).check(None)
+    assert is_unknown(verdict, "it returns a workflow")
+    assert verdict.facts["unknown"] == ["plan[0]"]
+
+
 def test_the_sample_of_a_map_in_chunks_counts_items(cluster, tmp_path):
     def note(item):
         with open(tmp_path / "calls", "a") as file:
