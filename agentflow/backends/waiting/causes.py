@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from enum import StrEnum, auto
@@ -95,6 +96,21 @@ class Occupant(NamedTuple):
     """It keeps the slot until the masters learn of that."""
 
 
+class Past(NamedTuple):
+    """An instant before the present, which the masters' tables no longer describe."""
+
+    time: float
+    call_starts: Mapping[tuple[str, float], Sequence[float]]
+    """When rate-limited calls started, in order, by the function and period of their limit."""
+
+    def used_up_since(self, rate: Rate) -> float:
+        """Return the start of the oldest call in a rate limit's period; `inf` if the limit allows more calls."""
+        starts = self.call_starts.get((rate.function, rate.period), ())
+        first = bisect_right(starts, self.time - rate.period)
+        calls = bisect_right(starts, self.time) - first
+        return starts[first] if calls >= rate.count else inf
+
+
 class _Room(NamedTuple):
     """The state of the workers that could run some kind of task. `slots` are those of each run, the `largest` user's too."""
 
@@ -120,7 +136,7 @@ class Moment:
         See `Telemetry.held`.
     has_leader : bool
         Whether a master could assign tasks.
-    past : float, optional
+    past : Past, optional
         The instant, unless it is the present.
     """
 
@@ -131,7 +147,7 @@ class Moment:
         held: Mapping[RunId, str],
         *,
         has_leader: bool,
-        past: float | None = None,
+        past: Past | None = None,
     ) -> None:
         self._plane = plane
         self._has_leader = has_leader
@@ -178,8 +194,8 @@ class Moment:
         if room.has_workers and not room.has_slot:
             is_starting = not room.has_calls and room.largest == run.id and run.id not in self._held
             return Cause(Reason.STARTING) if is_starting else self._slot_holder(run, room)
-        # There was room, so the cause is one that leaves no record: a rate limit, a lock that is held outside the
-        # cluster, a call that was given up, or resources that are reserved for a larger task.
+        # There was room, so the cause is one that leaves no record: a rate limit's margin, a lock that is held outside
+        # the cluster, a call that was given up, or resources that are reserved for a larger task.
         if limits:
             return next(reversed(limits))
         if options.resources:
@@ -212,8 +228,10 @@ class Moment:
         return min(running, default=-inf) if calls >= cap.count else inf
 
     def _used_up_since(self, rate: Rate) -> float:
+        if self._past is not None:
+            return self._past.used_up_since(rate)
         meter = self._plane.rates.meter(rate)
-        if self._past is not None or meter is None or self._plane.rates.is_open(rate):
+        if meter is None or self._plane.rates.is_open(rate):
             return inf
         return meter.expiries[0] - rate.period if meter.expiries else self._plane.at
 
@@ -261,9 +279,10 @@ class Moment:
     def _is_open(self, worker: WorkerState) -> bool:
         if self._past is None:
             return worker.takes_tasks
-        if worker.was_draining(self._past):
+        time = self._past.time
+        if worker.was_draining(time):
             return False
-        was_registered = worker.registered_at <= self._past and (worker.alive or self._past < worker.lost_at)
+        was_registered = worker.registered_at <= time and (worker.alive or time < worker.lost_at)
         return was_registered or bool(self._on[worker.id])
 
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
+from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Past, Reason, Wait, largest_first
 from agentflow.backends.waiting.passages import Passage, passages_of
 from agentflow.backends.waiting.present import Account
 from agentflow.backends.waiting.steps import Step
@@ -62,7 +62,9 @@ def stretches(
     start, end = run.submitted_at, run.finished_at if run.done else now
     if end <= start:
         return []
-    passages = list(passages_of(account, start, end))
+    # Calls that ended before the submission still count against a rate limit.
+    longest_period = max((each.rate.period for each in run.options if each.rate), default=0.0)
+    passages = list(passages_of(account, start - longest_period, end))
     demands = list(map(demand_of, run.options))
     alike: defaultdict[Demand, list[Passage]] = defaultdict(list)
     for each in passages:
@@ -123,14 +125,19 @@ def _moments(
     account: Account, slots: list[Passage], times: list[float], leaderless: Sequence[tuple[float, float]]
 ) -> Iterator[Moment]:
     occupants: list[list[Occupant]] = [[] for _ in times]
+    call_starts: defaultdict[tuple[str, float], list[float]] = defaultdict(list)
     for each in slots:
         options = each.run.option(each.task)
+        if rate := options.rate:
+            call_starts[rate.function, rate.period].append(each.started)
         for at in range(bisect_left(times, each.assigned), bisect_left(times, each.freed)):
             has_started = each.started <= times[at]
             has_ended = each.finished <= times[at]
             occupants[at].append(
                 Occupant(each.run, options, each.worker, each.assigned, has_started, has_ended)
             )
+    for starts in call_starts.values():
+        starts.sort()
     for time, then in zip(times, occupants, strict=True):
         has_leader = not any(start <= time < end for start, end in leaderless)
-        yield Moment(account.plane, then, account.held, has_leader=has_leader, past=time)
+        yield Moment(account.plane, then, account.held, has_leader=has_leader, past=Past(time, call_starts))

@@ -111,12 +111,17 @@ def test_a_task_whose_reservation_has_lapsed_blames_the_holder_that_has_run_long
 
 
 @pytest.mark.parametrize(
-    ("options", "said"), [({"resources": {"gpu": 1}}, "for gpu=1"), ({"max_running": 1}, "for max_running=")]
+    ("options", "duration", "said"),
+    [
+        ({"resources": {"gpu": 1}}, 300, "for gpu=1"),
+        ({"max_running": 1}, 300, "for max_running="),
+        ({"rate_limit": "1/5min"}, 1, "for the rate limit"),
+    ],
 )
-def test_a_finished_run_does_not_blame_a_lock_that_brief_tasks_used_while_it_waited(options, said):
+def test_a_finished_run_does_not_blame_a_lock_that_brief_tasks_used_while_it_waited(options, duration, said):
     sim = af.Simulation(masters=1, workers=0, seed=1)
     sim.add_worker(gpu_count=1)
-    sim.submit(call_service, duration=300, **options)
+    sim.submit(call_service, duration=duration, **options)
     sim.run_for(3)
     run = sim.submit(call_service, locks=["db"], duration=1, **options)
     sim.map(abs, range(200), locks=["db"], duration=2)
