@@ -1,9 +1,12 @@
 """What a leader proposes for the messages of its workers."""
 
+import pytest
+
 from agentflow.core.control.commands import (
     Batch,
     ClientOp,
     Completion,
+    Rate,
     RegisterWorker,
     Report,
     Settlement,
@@ -59,3 +62,25 @@ def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missin
     assert started_and_stopped((), (first - 1, count + 2)) == ([], (first - 1, first + count))
     assert started_and_stopped(()) == ([(first, count)], ())
     assert started_and_stopped((), finished=((first - 5, 5), (first, count))) == ([], ())
+
+
+@pytest.mark.parametrize("rate", [None, Rate("fetch", 8, 1.0)], ids=["batch", "rate-limited"])
+@pytest.mark.parametrize("was_sent", [False, True])
+def test_a_message_has_each_order_once_however_many_heartbeats_have_lacked_it(rate, was_sent):
+    # A worker would take the copy for the rest of a batch.
+    plane, lead, ids = Plane(), Leadership(1), tuple(map(str, range(1 if rate else 20)))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(rate=rate),))
+    plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
+    while not rate and len(plane.live) < 3:
+        plane.take_effects()
+        ends = tuple(Completion(each, Settlement.COMPLETED, 0.0, 0.0) for each in plane.live)
+        plane.apply(Batch(0.0, (Report("w", 1, ends),)))
+    if was_sent:
+        lead.dispatch(plane, 0.0, [])
+    effects = []
+    for _ in range(2):
+        lead.receive(plane, "w", Pulse(1, ()), [], effects, now=2.0, sent_before=1.0)
+    lead.dispatch(plane, 2.0, effects)
+    orders = [each.message for each in effects if type(each) is Send][-1]
+    ordered = [each.attempt + at for each in orders.start for at in range(1 + len(each.more))]
+    assert ordered == sorted(plane.live)
