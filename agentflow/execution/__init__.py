@@ -11,7 +11,7 @@ An `Order` is the leader's assignment of one attempt of a task to a worker. It g
    task handles are replaced by results, and `Attempts.run` makes the call. An external executor is sent an `Attempt`,
    from `CallRunner.attempt_of`.
 4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
-   masters. Small results are collected as `SmallEnds`, and are stored and reported together.
+   masters. Small results are collected as `SmallResults`, and are stored and reported together.
 
 The packages:
 

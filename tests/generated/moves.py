@@ -18,7 +18,7 @@ routes = collections.defaultdict(str)
 
 
 def alternate(pattern, *, waits):
-    """Send the batches of each function to the places of a repeating pattern, such as "ttp", until the program ends.
+    """Send the batches of each function to the executors of a repeating pattern, such as "ttp", until the program ends.
 
     With `waits`, no thread takes a batch while a process loads its function. Otherwise a short map may end before that.
     """
@@ -33,9 +33,9 @@ def alternate(pattern, *, waits):
 
     def note_ended(pool, key, *args):
         offer = pool._offers.get(key)
-        if offer and offer.places[0].executor == "auto":
+        if offer and offer.placements[0].executor == "auto":
             where = "t" if key in pool._line.running else "p"
-            routes[offer.places[0]] += where
+            routes[offer.placements[0]] += where
             steps[offer.costs] += where == next_place(offer.costs)
         real_note_ended(pool, key, *args)
 
@@ -53,6 +53,6 @@ def alternate(pattern, *, waits):
 
 def require_round_trip():
     """Require that some map has gone from threads to processes and back."""
-    found = [(place.name, route) for place, route in routes.items()]
+    found = [(placement.name, route) for placement, route in routes.items()]
     has_returned = any(re.search("tp+t", route) for _, route in found)
     require(probes.trial.is_oracle or has_returned, "no round trip", f"the batches ran in {found}")

@@ -208,8 +208,8 @@ class Survey:
             return {}
         returned = filter(None, map(self.returned_by, self.state.grafts))
         tables = [self._table(self.state.payload), *returned]
-        places = [place for table in tables if table.places for place in table.places.own]
-        launches = [launch for place in places for launch in place.launches.copy().values()]
+        placements = [placement for table in tables if table.placements for placement in table.placements.own]
+        launches = [launch for placement in placements for launch in placement.launches.copy().values()]
         return {attempt: launch.location for launch in launches for attempt in launch.attempts}
 
     # --- Sorting the tasks ----------------------------------------------------------------------------------

@@ -15,8 +15,8 @@ from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
+from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.placement.locations import Launch, Location
-from agentflow.execution.placement.places import Place
 from agentflow.execution.submission.batches import failed_item, outcomes_in
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 
@@ -81,17 +81,17 @@ class _Moment(NamedTuple):
 class _Calls:
     """What the calls of one function have done in a run, up to a moment."""
 
-    def __init__(self, run: RunProgress, places: Sequence[Place], moment: _Moment) -> None:
-        launches = [launch for place in places for launch in place.launches.copy().values()]
+    def __init__(self, run: RunProgress, placements: Sequence[FunctionPlacement], moment: _Moment) -> None:
+        launches = [launch for placement in placements for launch in placement.launches.copy().values()]
         on_threads = [launch for launch in launches if launch.location is Location.THREAD]
         in_processes = [launch for launch in launches if launch.location is Location.PROCESS]
-        self.name = places[0].name
+        self.name = placements[0].name
         self.raised_in_processes = _raised_in(in_processes, moment)
         self.raised_on_threads = set(_raised_in(on_threads, moment).values())
         self.has_ended_on_thread = bool(self.raised_on_threads) or _has_value_from(on_threads, moment)
         self.has_enough_failures = moment.is_done or len(self.raised_in_processes) >= ENOUGH_FAILURES
         # A result may also come from the cache, and a chunk that has failed may have had good items.
-        tasks = itertools.chain(*(launch.tasks for launch in launches), _submitted_tasks(run, places))
+        tasks = itertools.chain(*(launch.tasks for launch in launches), _submitted_tasks(run, placements))
         states = (moment.states[task] for task in tasks if task < len(moment.states))
         errors = (stored_error(run, task) for task in self.raised_in_processes)
         self.has_succeeded = StateCode.COMPLETED in states or any(map(_has_good_item, errors))
@@ -106,7 +106,7 @@ _known: Final[weakref.WeakKeyDictionary[RunProgress, tuple[object, list[_Calls]]
 def _calls_around(run: RunProgress, at: int) -> _Calls | None:
     """Return the calls of a task's function, if that has raised in a process."""
     failure = run.errors.get(at)
-    if run.places is None or failure is None or not is_functions_own(failure.report):
+    if run.placements is None or failure is None or not is_functions_own(failure.report):
         return None
     with run.changed:
         version = run.version, run.done
@@ -115,10 +115,10 @@ def _calls_around(run: RunProgress, at: int) -> _Calls | None:
         if version != known_version:  # a program may read thousands of errors
             moment = _Moment(run.done, bytes(run.states), list(run.attempts), run.errors.copy())
     if moment is not None:
-        by_function: dict[object, list[Place]] = {}
-        for place in run.places.of_run:
-            by_function.setdefault(place.function, []).append(place)
-        functions = [_Calls(run, places, moment) for places in by_function.values()]
+        by_function: dict[object, list[FunctionPlacement]] = {}
+        for placement in run.placements.of_run:
+            by_function.setdefault(placement.function, []).append(placement)
+        functions = [_Calls(run, placements, moment) for placements in by_function.values()]
         _known[run] = version, functions
     return next((calls for calls in functions if at in calls.raised_in_processes), None)
 
@@ -138,12 +138,12 @@ def _has_value_from(launches: Sequence[Launch], moment: _Moment) -> bool:
     return any(task < len(moment.attempts) and moment.attempts[task] == attempt for task, attempt in calls)
 
 
-def _submitted_tasks(run: RunProgress, places: Sequence[Place]) -> Iterator[int]:
-    """Yield the tasks of the places that belong to the submitted workflow, including those that no worker was given."""
-    for place in places:
-        if run.places is None or place not in run.places.own:
+def _submitted_tasks(run: RunProgress, placements: Sequence[FunctionPlacement]) -> Iterator[int]:
+    """Yield the tasks of the placements that belong to the submitted workflow, including those that no worker was given."""
+    for placement in placements:
+        if run.placements is None or placement not in run.placements.own:
             continue
-        for at in place.positions:
+        for at in placement.positions:
             name = run.ids[at].removesuffix(ITEMS_SUFFIX)
             yield from items_of_dynamic_map(run, name) if name in run.flow.expansions else (at,)
 

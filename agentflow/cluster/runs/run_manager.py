@@ -317,15 +317,15 @@ class RunManager:
             warn_of_no_cache()
         check_handles(self.backend, command, table)
         self.backend.place(command, table)
-        if table.places:
-            command = msgspec.structs.replace(command, rules=table.places.rules_for(command))
+        if table.placements:
+            command = msgspec.structs.replace(command, rules=table.placements.rules_for(command))
         self.lost_writes.check_all(table.calls)
         self._shortage.check(command)
         warn_of_copied_generators(command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
-        progress.marks, progress.definitions, progress.places = marks, definitions, table.places
+        progress.marks, progress.definitions, progress.placements = marks, definitions, table.placements
         if not self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             progress.watch = self._shared_globals.watch(command, table)
         if plan is not None:
@@ -659,7 +659,7 @@ class RunManager:
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
-        if run.done and run.places and any(place.is_captured for place in run.places.of_run):
+        if run.done and run.placements and any(placement.is_captured for placement in run.placements.of_run):
             self._renew_places(run)
         self._run_again(run, lost)
         return lost

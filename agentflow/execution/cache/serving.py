@@ -373,8 +373,8 @@ class Serving:
     def _check(self, at: int, secs: float) -> _CheckedCode:
         """Check the code of a call, for all that share it."""
         call, fn = self._calls[at], self._call_at(at).fn
-        place, watches = self._table.place_at(self._orders[at].call), call.watches
-        if place and place.is_as_submitted and (snapshot := place.snapshot):
+        placement, watches = self._table.placement_at(self._orders[at].call), call.watches
+        if placement and placement.is_as_submitted and (snapshot := placement.snapshot):
             # The call has had copies of the program's variables, but not of its modules or its environment.
             changes = {watch: watch.change(secs, self._ended) for watch in watches}
             if any(changes.values()) and is_untouched(call.ambient, changes.values()):
@@ -384,7 +384,7 @@ class Serving:
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            may_have_copies=self._table.is_copy or bool(place and place.may_copy),
+            may_have_copies=self._table.is_copy or bool(placement and placement.may_copy),
             uncacheable_reason=self._why_not_code(call, watches, secs),
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],

@@ -77,7 +77,7 @@ def large_variables(objects: Sequence[Any]) -> list[Any]:
     return sorted(large, key=size_bytes, reverse=True)
 
 
-class Contents:
+class CallContents:
     """The parts of some calls. The submitting thread owns it.
 
     Parameters
@@ -210,7 +210,8 @@ class Contents:
 
     def _note(self, obj: Any) -> bool:
         """Collect code, and return whether an object only works in this process."""
-        kind, culprit = type(obj), ""
+        kind = type(obj)
+        culprit = ""
         if isinstance(obj, (*_CODE, ModuleType, BuiltinFunctionType)):
             self.code[id(obj)] = obj
             module = obj.__name__ if isinstance(obj, ModuleType) else str(obj.__module__)

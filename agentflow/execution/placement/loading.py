@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from agentflow.execution.cache.ambient import Ambient, ambient_mismatch, ambient_of
-from agentflow.execution.placement.places import Place
+from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.processes.process_batch import prepare_process
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.processes import ProcessRunner
@@ -35,11 +35,11 @@ def start_early(runners: Sequence[ProcessRunner]) -> None:
         )
 
 
-def loading_call(places: Sequence[Place]) -> Callable[[], str]:
+def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
     """Return the call for the process."""
-    snapshots = [snapshot.around(None) for place in places if (snapshot := place.snapshot)]
-    imports = [name for place in places for name in place.imports]
-    variables = (variable for place in places for variable in place.modules)
+    snapshots = [snapshot.around(None) for placement in placements if (snapshot := placement.snapshot)]
+    imports = [name for placement in placements for name in placement.imports]
+    variables = (variable for placement in placements for variable in placement.modules)
     return functools.partial(_load, snapshots, imports, ambient_of(variables))
 
 

@@ -19,8 +19,8 @@ from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.choice import Choice, Job
-from agentflow.execution.placement.contents import Contents, is_sent_by_value
-from agentflow.execution.placement.places import Place, Places
+from agentflow.execution.placement.contents import CallContents, is_sent_by_value
+from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.placement.sharing import SharedState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.execution.placement.thread_copies import ThreadCopies
@@ -37,7 +37,7 @@ from agentflow.serialization.pickling import forget_kept_caches, is_picklable
 
 
 class Placer:
-    """Places the runs of a cluster whose workers are in this process. Any thread may submit.
+    """Placements the runs of a cluster whose workers are in this process. Any thread may submit.
 
     Parameters
     ----------
@@ -61,8 +61,8 @@ class Placer:
         """Whether `executor="auto"` can gain from processes on this machine."""
         return not self._why_threads((), TaskOptions())
 
-    def place(self, run: SubmitRun | Grown, table: CallTable, parent: Places | None = None) -> None:
-        """Set the `places` of a table, or raise if an option cannot be honoured."""
+    def place(self, run: SubmitRun | Grown, table: CallTable, parent: Placements | None = None) -> None:
+        """Set the `placements` of a table, or raise if an option cannot be honoured."""
         if not table.executors and all(map(stays_in_process, self._executors_for(None))):
             return
         classes: dict[int, type] = {}
@@ -74,20 +74,20 @@ class Placer:
         ]
         if not own:
             return
-        by_position: list[Place | None] = []
+        by_position: list[FunctionPlacement | None] = []
         if len(own[0].positions) < len(table.calls):
-            known = {at: place for place in own for at in place.positions}
+            known = {at: placement for placement in own for at in placement.positions}
             by_position = list(map(known.get, range(len(table.calls))))
-        table.places = Places(own, by_position, self._cores, parent.of_run if parent else [])
-        table.places.of_run += own
+        table.placements = Placements(own, by_position, self._cores, parent.of_run if parent else [])
+        table.placements.of_run += own
 
     def renew(self, table: CallTable) -> None:
         """Take the snapshots afresh, before tasks run again."""
         classes: dict[int, type] = {}
-        for place in table.places.own if table.places else ():
-            place.is_as_submitted = False
-            if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
-                _give_thread_copies(place, contents)
+        for placement in table.placements.own if table.placements else ():
+            placement.is_as_submitted = False
+            if placement.is_captured and (contents := self._capture(placement, table, classes)) is not None:
+                _give_thread_copies(placement, contents)
 
     def close(self) -> None:
         """Free what the threads' copies of memoized functions have remembered, as the end of a process does."""
@@ -95,9 +95,10 @@ class Placer:
 
     def _new_place(
         self, run: SubmitRun | Grown, table: CallTable, positions: Sequence[int], classes: dict[int, type]
-    ) -> Place:
+    ) -> FunctionPlacement:
         first = positions[0]
-        call, options = table.calls[first], options_at(run, first)
+        call = table.calls[first]
+        options = options_at(run, first)
         assert call is not None, "the caller has checked"
         name = run.function_names[run.functions[first] if run.functions else 0]
         executors = self._executors_for(options)
@@ -113,7 +114,7 @@ class Placer:
         is_batched = not (options.cap or options.resources) and len(table.calls) > 1
         fn = unwrapped(call.fn)
         has_threads = len(sending) < len(executors) or not sending
-        place = Place(
+        placement = FunctionPlacement(
             name=name,
             function=(name_of(fn), getattr(fn, "__code__", None)),
             positions=positions,
@@ -124,25 +125,27 @@ class Placer:
             may_share=asked == "threads" if asked else has_threads,
             is_captured=any(map(stays_on_machine, sending)),
         )
-        if place.is_captured and (contents := self._capture(place, table, classes)) is not None:
+        if placement.is_captured and (contents := self._capture(placement, table, classes)) is not None:
             if asked == "auto":
-                self._examine(place, contents, table, options)
-            _give_thread_copies(place, contents)
-            place.is_as_submitted = not place.may_share and all(map(stays_on_machine, sending))
-        if asked == "auto" and place.may_copy and all(executor == "processes" for executor in executors):
-            place.settle("processes", "their workers have only processes")
-        return place
+                self._examine(placement, contents, table, options)
+            _give_thread_copies(placement, contents)
+            placement.is_as_submitted = not placement.may_share and all(map(stays_on_machine, sending))
+        if asked == "auto" and placement.may_copy and all(executor == "processes" for executor in executors):
+            placement.settle("processes", "their workers have only processes")
+        return placement
 
-    def _capture(self, place: Place, table: CallTable, classes: dict[int, type]) -> Contents | None:
-        """Take the snapshot of a place. Return what its calls contain, or None if they cannot be sent.
+    def _capture(
+        self, placement: FunctionPlacement, table: CallTable, classes: dict[int, type]
+    ) -> CallContents | None:
+        """Take the snapshot of a placement. Return what its calls contain, or None if they cannot be sent.
 
         `classes` collects those of a workflow's functions, because later ones may get their instances as results.
         """
-        has_all_calls = len(place.positions) == len(table.calls)
-        calls: Any = table.calls if has_all_calls else table.calls_at([*place.positions])
-        is_auto = place.asked == "auto"
-        contents = Contents(is_strict=is_auto)
-        place.drop_snapshot()
+        has_all_calls = len(placement.positions) == len(table.calls)
+        calls: Any = table.calls if has_all_calls else table.calls_at([*placement.positions])
+        is_auto = placement.asked == "auto"
+        contents = CallContents(is_strict=is_auto)
+        placement.drop_snapshot()
         try:
             contents.add_calls(calls)
             if calls[-1].has_handles:
@@ -159,52 +162,55 @@ class Placer:
                 snapshot.check()
         except Exception as error:  # a class's own `__reduce__` may raise anything
             if is_auto:
-                _share_variables(place, f"{_culprit(calls[0], error)} cannot be sent to a process")
-            elif place.asked:
+                _share_variables(placement, f"{_culprit(calls[0], error)} cannot be sent to a process")
+            elif placement.asked:
                 culprit = _culprit(calls[0], error)
                 raise Unpicklable(
-                    f'{place.name} was not submitted: executor="processes" needs to pickle {culprit}, which fails '
+                    f'{placement.name} was not submitted: executor="processes" needs to pickle {culprit}, which fails '
                     f'({type(error).__name__}: {error}); {CREATE_IN_TASK}, or write executor="threads"',
                     culprit=culprit,
                 ) from None
             return None  # without an option, each call that goes to a process reports it
         if contents.incomplete:
             warn_of_results(
-                f"{place.name} uses {contents.incomplete}, so the calls in processes do not see it; "
+                f"{placement.name} uses {contents.incomplete}, so the calls in processes do not see it; "
                 f'{CREATE_IN_TASK}, or write executor="threads"'
             )
         classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
         if snapshot and snapshot.files:
             self._latest_files = snapshot.files
-        place.snapshot = snapshot
-        place.constants = constants
-        place.argument_bytes = contents.argument_bytes / len(calls)
+        placement.snapshot = snapshot
+        placement.constants = constants
+        placement.argument_bytes = contents.argument_bytes / len(calls)
         snapshot_bytes = snapshot.size_bytes if snapshot else 0
-        place.job = place.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
+        placement.job = placement.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
         return contents
 
-    def _examine(self, place: Place, contents: Contents, table: CallTable, options: TaskOptions) -> None:
-        """Settle the place of "auto" if no measurement could change it."""
-        code, initializer = list(contents.code.values()), table.settings.initializer
+    def _examine(
+        self, placement: FunctionPlacement, contents: CallContents, table: CallTable, options: TaskOptions
+    ) -> None:
+        """Settle the placement of "auto" if no measurement could change it."""
+        code = list(contents.code.values())
+        initializer = table.settings.initializer
         state = SharedState(code)
-        place.why, place.modules = Choice.UNMEASURED.value, state.of_modules()
-        place.imports = [
+        placement.why, placement.modules = Choice.UNMEASURED.value, state.of_modules()
+        placement.imports = [
             *state.imports(),
             *(module for module in contents.modules if module in sys.modules and not is_local(module)),
         ]
         class_state = state.of_classes()
-        place.copies_classes = bool(class_state)
+        placement.copies_classes = bool(class_state)
         shared = "the variables of the initializer" if initializer else state.beyond_copies(class_state)
         if initializer and not is_picklable(initializer):
-            _share_variables(place, "the initializer cannot be sent to a process")
+            _share_variables(placement, "the initializer cannot be sent to a process")
         elif log := state.log_in_module():
-            _share_variables(place, f"they write to `{log}` of an imported module")
+            _share_variables(placement, f"they write to `{log}` of an imported module")
         elif (shared or class_state) and options.share:
-            _share_variables(place, "they are coroutines on one event loop")
+            _share_variables(placement, "they are coroutines on one event loop")
         elif shared:
-            place.settle("processes", f"threads cannot have their own copy of {shared}")
+            placement.settle("processes", f"threads cannot have their own copy of {shared}")
         elif why := self._why_threads(code, options):
-            place.settle("threads", why)
+            placement.settle("threads", why)
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
         if self._cores == 1:
@@ -262,22 +268,22 @@ def fixed_executor(asked: str) -> InvalidConfig:
     )
 
 
-def _share_variables(place: Place, why: str) -> None:
+def _share_variables(placement: FunctionPlacement, why: str) -> None:
     """Run all calls on threads, with the program's own variables."""
-    place.settle("threads", why)
-    place.drop_snapshot()
-    place.is_captured = False
-    place.may_copy = False
-    place.may_share = True
+    placement.settle("threads", why)
+    placement.drop_snapshot()
+    placement.is_captured = False
+    placement.may_copy = False
+    placement.may_share = True
 
 
-def _give_thread_copies(place: Place, contents: Contents) -> None:
-    if place.snapshot and contents.objects and not place.may_share:
-        place.thread_copies = ThreadCopies(
-            place.snapshot,
+def _give_thread_copies(placement: FunctionPlacement, contents: CallContents) -> None:
+    if placement.snapshot and contents.objects and not placement.may_share:
+        placement.thread_copies = ThreadCopies(
+            placement.snapshot,
             is_in_arguments=bool(contents.passed),
             is_nested=contents.has_nested_code,
-            copies_classes=place.copies_classes,
+            copies_classes=placement.copies_classes,
         )
 
 

@@ -66,7 +66,8 @@ class SharedState:
             return
         on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
         # Every instance has its own value of a field, and a library's base class adds attributes for itself.
-        fields, is_plain = getattr(cls, "__dataclass_fields__", ()), cls.__bases__ == (object,)
+        fields = getattr(cls, "__dataclass_fields__", ())
+        is_plain = cls.__bases__ == (object,)
         for name, value in vars(cls).items():
             may_be_read = name in on_class or (name not in fields and (is_plain or name in self._names))
             if may_be_read and not name.endswith("__") and _is_data(value):
@@ -97,7 +98,8 @@ class SharedState:
         writes: list[str] = []
         reads = set()
         for fn, use, variable in self._uses:
-            members, path = members_along(variable, use.path or ()), use.path or ()
+            members = members_along(variable, use.path or ())
+            path = use.path or ()
             name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
             is_write = use.is_store or not WRITES.isdisjoint(path[len(members) :][:1])
             is_array_store = use.is_store and _is_array(value)

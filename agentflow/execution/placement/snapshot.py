@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.context_variables import setting
 from agentflow._util.system.garbage import gc_paused
 from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
-from agentflow.execution.placement.contents import Contents, large_variables
+from agentflow.execution.placement.contents import CallContents, large_variables
 from agentflow.execution.placement.single_use import borrowed_by
 from agentflow.execution.processes.file_cache import file_cache, forget_deleted
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
@@ -69,7 +69,7 @@ class Snapshot:
 
     Parameters
     ----------
-    contents : Contents
+    contents : CallContents
         Has the functions, and the other objects to which calls will refer.
     constants : Constants
         The objects that keep their identity.
@@ -86,7 +86,7 @@ class Snapshot:
         The size of all parts, and that of the parts which each copy has and cannot share.
     """
 
-    def __init__(self, contents: Contents, constants: Constants, blobs: Blobs, *, is_kept: bool) -> None:
+    def __init__(self, contents: CallContents, constants: Constants, blobs: Blobs, *, is_kept: bool) -> None:
         self.constants = constants
         self.files: list[TemporaryValue] = []
         self.size_bytes = 0

@@ -77,7 +77,8 @@ class ThreadCopies:
 
     def _function(self, fn: Any, copy: _Copy) -> Any:
         if type(fn) is functools.partial:
-            args, kwargs = fn.args, fn.keywords
+            args = fn.args
+            kwargs = fn.keywords
             if self._is_in_arguments:
                 args = tuple([self._argument(value, copy) for value in args])
                 kwargs = {name: self._argument(value, copy) for name, value in kwargs.items()}

@@ -42,7 +42,7 @@ from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.placement.call_constants import constants_in
-from agentflow.execution.placement.places import Place, Places
+from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.stored_flow import SentHandles, by_columns, pack_flow
@@ -117,7 +117,7 @@ class CallTable:
         What was sent of this table to processes and to each engine. It is a cache, which any thread may fill or clear.
     executors : sequence
         By position, the `executor=` of each task; empty if none has one. It is not pickled.
-    places : Places or None
+    placements : Placements or None
         Where the calls run, if the workers are in this process and some call may leave it. It is not pickled.
     left_on_engines : dict
         For each task that has left its result on Dask or Ray, by its position in the run, the attempt.
@@ -146,7 +146,7 @@ class CallTable:
     code: bytes = b""
     shipped: dict[object, Any] = field(default_factory=dict)
     executors: Sequence[str | None] = ()
-    places: Places | None = None
+    placements: Placements | None = None
     left_on_engines: dict[int, AttemptId] = field(default_factory=dict)
     engine_deaths: dict[int, int] = field(default_factory=dict)
     snapshot_secs: float = 0.0
@@ -203,12 +203,12 @@ class CallTable:
         table = CallTable(replaced, self.position, self.retry_on, self.ends, self.lent)
         table.about, table.traceparent, table.with_futures = self.about, self.traceparent, self.with_futures
         table.settings, table.classes, table.hints = self.settings, self.classes, self.hints
-        table.places = self.places
+        table.placements = self.placements
         return table
 
-    def place_at(self, at: int) -> Place | None:
-        """Return the place of the call at a position, if it has one."""
-        return self.places.at(at) if self.places else None
+    def placement_at(self, at: int) -> FunctionPlacement | None:
+        """Return the placement of the call at a position, if it has one."""
+        return self.placements.at(at) if self.placements else None
 
     def calls_at(self, positions: list[int]) -> Sequence[Call | None]:
         """Return the calls at these positions, of which there is at least one."""

@@ -128,8 +128,8 @@ class SharedGlobals:
         is_covered = (seeds and seeds.find(at)) or (table.cache and at not in run.uncached)
         generators = code.generators if is_concurrent and not is_covered else {}
         # The other processes have copies of the variables, and their draws are not seen.
-        place = table.place_at(at)
-        has_copies = not place.may_share if place else self._sends_functions()
+        placement = table.placement_at(at)
+        has_copies = not placement.may_share if placement else self._sends_functions()
         if has_copies:
             for name in filter(generators.get, generators):
                 warn(_DRAWN, name)

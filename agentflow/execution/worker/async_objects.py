@@ -114,7 +114,8 @@ def _following(reached: _Reached) -> Iterator[_Reached]:
         parts = [part.value for part in parts_of(value, CALLED)]
         names |= _mentioned(value if kind is MethodType else value.func)
     elif kind in (OncePerProcess, MEMOIZED, functools.cached_property):
-        parts, is_kept = [part.value for part in parts_of(value, CALLED)], True
+        parts = [part.value for part in parts_of(value, CALLED)]
+        is_kept = True
     elif issubclass(kind, PassesKeywords):
         parts = [value.fn]
     elif issubclass(kind, CONTAINERS):

@@ -120,13 +120,16 @@ class LatestFailure:
     def record(self, order: Order, error: BaseException) -> Raised:
         """Return `without_frames(error)`, with its variables if they replace those that were kept."""
         scopes = scopes_of(error.__traceback__)
-        raised, rank = without_frames(error), (order.number, -order.task)
+        raised = without_frames(error)
+        rank = (order.number, -order.task)
         with self._lock:
             older = None if self._kept is None else self._kept()
             if older is not None and order.run == self._run and rank < self._rank:
                 return raised
             raised.scopes = scopes
-            self._kept, self._run, self._rank = weakref.ref(raised), order.run, rank
+            self._kept = weakref.ref(raised)
+            self._run = order.run
+            self._rank = rank
         if older is not None and older.scopes:  # outside the lock, since the user's finalizers may run
             older.scopes = ()
             # The future of an executor has the exception itself, with the variables in its traceback.

@@ -278,7 +278,7 @@ class RunnerLauncher:
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
-        return any(place.executor == "threads" for place in self.calls.places_of([first]))
+        return any(placement.executor == "threads" for placement in self.calls.placements_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
@@ -303,7 +303,8 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
+        current = self._workers.get(node_id, _NO_WORKER)[0]
+        worker_runner = self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.abandon(attempt)
 
@@ -311,7 +312,8 @@ class RunnerLauncher:
         """Return to the masters what has not started of an order or a batch."""
         if self._guests:
             self._guests.recall(node_id, incarnation, attempt)
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)[0], self._owner_of(node_id, attempt)
+        current = self._workers.get(node_id, _NO_WORKER)[0]
+        worker_runner = self._owner_of(node_id, attempt)
         if not self.is_closing and worker_runner is not None and current == incarnation:
             worker_runner.recall(attempt)
 
@@ -385,7 +387,9 @@ class RunnerLauncher:
         for thread, _ in self._retired:
             thread.join(timeout_secs + 5.0)
         workers = [worker_runner for _, worker_runner in self._retired] + self._current()
-        self._workers, self._on_threads, self._retired = {}, {}, []
+        self._workers = {}
+        self._on_threads = {}
+        self._retired = []
         left: list[str] = []
 
         def end(worker_runner: WorkerRunner) -> None:

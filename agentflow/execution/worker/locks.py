@@ -176,7 +176,8 @@ class ClusterLocks:
         """Release the locks that are still held, and delete the temporary database if there is one."""
         with self._guard:
             self._is_closed = True
-            lock, self._lock = self._lock, None
+            lock = self._lock
+            self._lock = None
         if lock is not None:
             lock.shutdown()
         if self._folder is not None:
@@ -278,8 +279,11 @@ class LockedWork:
         self._has_notified = False
         self._locks = locks
         self._worker = worker
-        self._begin, self._stop, self._done = begin, stop, done
-        self._gone, self._clock = gone, clock
+        self._begin = begin
+        self._stop = stop
+        self._done = done
+        self._gone = gone
+        self._clock = clock
         self._began = clock()
         self._give_up = threading.Event()
         self._events: SimpleQueue[CallOutcome | str] = SimpleQueue()

@@ -100,7 +100,8 @@ class SharedSlots:
             slot = self._open.get(place)
             if slot is None:
                 slot = self._open[place] = _Slot(-key, place, self._new_loop(-key))
-            slot.calls[key], self._holding[key] = done, slot
+            slot.calls[key] = done
+            self._holding[key] = slot
             slot.loop.start(key, call)
         if slot.key == -key:
             self._launch(slot)

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol
 from agentflow.backends.backend import BackendView
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Workflow
-from agentflow.execution.placement.places import Places
+from agentflow.execution.placement.function_placement import Placements
 from agentflow.ids import AttemptId, RunId, TaskId
 
 
@@ -48,7 +48,7 @@ class RunFacts(Protocol):
     errors: dict[int, TaskFailure]
     roots: dict[int, int]
     revision: Revision
-    places: Places | None
+    placements: Placements | None
     cache_hits: dict[AttemptId, float | None] | None
 
     @property

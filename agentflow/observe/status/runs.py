@@ -116,7 +116,7 @@ def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, A
         "tries": (tuple(run.history), running_attempts(started, run, telemetry)),
         "functions": recorded_functions(run, facts.flow),
         "pauses": pauses_of(run),
-        "setting": setting_of(facts.backend, run.id, facts.places),
+        "setting": setting_of(facts.backend, run.id, facts.placements),
         "submitted": run.submitted_at,
         "finished": None if run.finished_at < 0 else run.finished_at,
         "done": run.done,

@@ -113,9 +113,9 @@ def test_each_result_of_a_map_that_moves_is_put_down_to_where_it_ran(cluster, mo
 
 def test_the_record_of_where_calls_ran_has_one_entry_for_each_batch(cluster):
     run = cluster.map(abs, range(20_000), executor="auto").wait()
-    (place,) = progress_of(run).places.own
-    assert len(place.launches) < 200
-    assert sum(len(each.tasks) for each in place.launches.values() if type(each.tasks) is not range) < 500
+    (placement,) = progress_of(run).placements.own
+    assert len(placement.launches) < 200
+    assert sum(len(each.tasks) for each in placement.launches.values() if type(each.tasks) is not range) < 500
 
 
 def test_a_stale_cache_is_found_and_left_as_it_is_and_the_advice_mends_it(tmp_path, to_sunday):

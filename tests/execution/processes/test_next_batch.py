@@ -11,7 +11,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.execution.admission import pool
-from agentflow.execution.placement import places
+from agentflow.execution.placement import function_placement
 from agentflow.execution.processes.process_batch import ProcessBatch
 from agentflow.execution.worker import batch_run, worker_runner
 
@@ -32,10 +32,12 @@ def cluster(request, monkeypatch):
     monkeypatch.setattr("agentflow.core.control.next_batches.AHEAD_SECS", 1000)
     monkeypatch.setattr("agentflow.core.control.next_batches.MIN_CPU_SHARE", 1e-9)
     monkeypatch.setattr(worker_runner, "FOLLOW_SECS", 1000)
-    rules_for = places.Places.rules_for
+    rules_for = function_placement.Placements.rules_for
     fixed_size = {"max_tasks": 40, "target_secs": 1000.0, "minimum_secs": 1000.0}
     monkeypatch.setattr(
-        places.Places, "rules_for", lambda *args: places.replace(rules_for(*args), **fixed_size)
+        function_placement.Placements,
+        "rules_for",
+        lambda *args: function_placement.replace(rules_for(*args), **fixed_size),
     )
     with af.Cluster(1, **CLUSTERS[request.param]) as cluster:
         yield cluster

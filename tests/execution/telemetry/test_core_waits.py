@@ -87,7 +87,7 @@ def test_without_statistics_a_function_that_has_computed_gets_no_further_threads
     monkeypatch.setattr(core_waits, "core_times", lambda *_: None)
     monkeypatch.setattr(core_waits, "COMPUTING_SHARE", 0.0)  # this machine may be busy too
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
-    monkeypatch.setattr("agentflow.execution.admission.line.SERIAL_PATIENCE_SECS", 1000)
+    monkeypatch.setattr("agentflow.execution.admission.admission_queue.SERIAL_PATIENCE_SECS", 1000)
     with af.Cluster(1) as cluster:
         cluster.map(compute, range(2)).wait(SOON)
         # Runs that overlap in the line are one job, and share the readings from before the function was known.

@@ -98,7 +98,9 @@ class RunAnalysis:
         status = msgspec.structs.replace(
             seen, ids=tuple(run.ids[:size]), functions=self.functions, needs=needs, tries=tries
         )
-        self._setting = run.backend.read(lambda: setting_of(run.backend, run.id, run.places)) or self._setting
+        self._setting = (
+            run.backend.read(lambda: setting_of(run.backend, run.id, run.placements)) or self._setting
+        )
         if self._setting is not None:
             status = explained(status, self._setting)
         times = time_by_function(self.functions, tries, seen.now)

@@ -289,10 +289,12 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     share = f"used {used:.1f}" if status.done else f"can use {setting.gils}"
     fact = f"The calls hold the GIL, so they {share} of {setting.cores} cores"
     remedy = f"{change} would use {'them all' if usable == setting.cores else usable}"
-    places = [each for each in (setting.places.of_run if setting.places else ()) if each.name in heavy]
-    if any(each.executor in ("processes", "auto") for each in places):
+    placements = [
+        each for each in (setting.placements.of_run if setting.placements else ()) if each.name in heavy
+    ]
+    if any(each.executor in ("processes", "auto") for each in placements):
         return  # they are in processes, or their worker has weighed that
-    if any(each.asked == "auto" and each.may_share for each in places):
+    if any(each.asked == "auto" and each.may_share for each in placements):
         remedy, change = "They would use more if the function could be sent to processes", ""
     yield Bottleneck("gil", saved - start_secs, fact, remedy, change)
 

@@ -10,8 +10,8 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.execution.placement.choice import Choice
+from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.placement.locations import Location
-from agentflow.execution.placement.places import Place
 from agentflow.observe.status.run_time.measures import Measures
 
 MAX_NAMED: Final = 3
@@ -24,21 +24,21 @@ class CallPlaces:
 
     def __init__(self, run: Measures) -> None:
         self._run = run
-        self._counts: dict[Place, Counter[Location]] = {}
+        self._counts: dict[FunctionPlacement, Counter[Location]] = {}
         self._used: defaultdict[str, set[Location]] = defaultdict(set)
-        for place in run.setting.places.of_run[:] if run.setting.places else ():
+        for placement in run.setting.placements.of_run[:] if run.setting.placements else ():
             latest: dict[int, Location] = {}
-            for _, launch in sorted(place.launches.copy().items()):
+            for _, launch in sorted(placement.launches.copy().items()):
                 latest |= dict.fromkeys(launch.tasks, launch.location)
             if called := latest.keys() & run.took.keys():
-                self._counts[place] = Counter(map(latest.__getitem__, called))
-                self._used[run.run.functions[min(called)]].update(self._counts[place])
+                self._counts[placement] = Counter(map(latest.__getitem__, called))
+                self._used[run.run.functions[min(called)]].update(self._counts[placement])
 
     def by_function(self) -> dict[str, str]:
         """Return "threads", "processes" or both, for each function of which that is known."""
         setting = self._run.setting
-        # A returned workflow may have its own `executor=`, of which a run without places keeps no record.
-        is_left_to_workers = setting.places is None and not setting.has_grown
+        # A returned workflow may have its own `executor=`, of which a run without placements keeps no record.
+        is_left_to_workers = setting.placements is None and not setting.has_grown
         if is_left_to_workers and setting.executor in _WORDS.values():
             return dict.fromkeys(filter(None, self._run.by_function), setting.executor)
         return {
@@ -48,17 +48,17 @@ class CallPlaces:
         }
 
     def sentence(self) -> str:
-        """Say where and why for the functions whose place an option has decided, without a full stop."""
-        groups: defaultdict[tuple[str, frozenset[Location]], list[Place]] = defaultdict(list)
-        for place, counts in self._counts.items():
-            if place.asked and Location.EXECUTOR not in counts:
-                groups[_why(place, counts), frozenset(counts)].append(place)
+        """Say where and why for the functions whose placement an option has decided, without a full stop."""
+        groups: defaultdict[tuple[str, frozenset[Location]], list[FunctionPlacement]] = defaultdict(list)
+        for placement, counts in self._counts.items():
+            if placement.asked and Location.EXECUTOR not in counts:
+                groups[_why(placement, counts), frozenset(counts)].append(placement)
         verb = "ran" if self._run.run.done else "run"
         clauses: list[str] = []
-        for (why, _), places in list(groups.items())[:MAX_NAMED]:
-            names = dict.fromkeys(place.name for place in places)
+        for (why, _), placements in list(groups.items())[:MAX_NAMED]:
+            names = dict.fromkeys(placement.name for placement in placements)
             functions = " and ".join(names) if len(names) < MAX_NAMED else plural(len(names), "function")
-            total = sum((self._counts[place] for place in places), Counter[Location]())
+            total = sum((self._counts[placement] for placement in placements), Counter[Location]())
             subject = "those" if clauses else "The calls"
             clauses.append(f"{subject} of {functions} {verb} {_where(total)}, {why}")
         if any(len(used) > 1 for _, used in groups):
@@ -74,16 +74,16 @@ def _where(counts: Counter[Location]) -> str:
     return "on threads" if Location.THREAD in counts else "in processes"
 
 
-def _why(place: Place, counts: Counter[Location]) -> str:
+def _why(placement: FunctionPlacement, counts: Counter[Location]) -> str:
     on_threads, in_processes = counts[Location.THREAD], counts[Location.PROCESS]
-    if not in_processes and place.why == Choice.PROCESSES.value:
+    if not in_processes and placement.why == Choice.PROCESSES.value:
         return "because the processes were still starting or busy"
-    if not in_processes or place.executor == "processes":
-        return f"because {place.why}"
+    if not in_processes or placement.executor == "processes":
+        return f"because {placement.why}"
     if not on_threads:
         return f"because {Choice.PROCESSES.value}"
     # Calls may have tried a process before it was known that they wait, or have large results.
-    suits_threads = place.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
-    if place.executor == "threads" or (suits_threads and on_threads >= in_processes):
-        return f"and returned to threads because {place.why}"
+    suits_threads = placement.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
+    if placement.executor == "threads" or (suits_threads and on_threads >= in_processes):
+        return f"and returned to threads because {placement.why}"
     return f"where they moved because {Choice.PROCESSES.value}"

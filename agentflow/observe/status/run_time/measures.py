@@ -11,7 +11,7 @@ import msgspec
 
 from agentflow.backends.waiting import Cause, Reason, Stretch
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.placement.places import Places
+from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.status.run_time.standstill import Standstill
@@ -63,7 +63,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         Those of the `slots` whose workers have stopped taking tasks during the run, by worker.
     has_grown : bool
         Whether tasks were added to it while it ran.
-    places : Places or None
+    placements : Placements or None
         Where its functions were called, if some could leave this process.
     standstill : Standstill or None
         What stops it at present.
@@ -87,7 +87,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     has_call_option: bool = False
     absent_slots: dict[str, int] = {}
     has_grown: bool = False
-    places: Places | None = None
+    placements: Placements | None = None
     standstill: Standstill | None = None
 
 

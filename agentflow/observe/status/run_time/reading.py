@@ -11,7 +11,7 @@ from agentflow.backends.backend import BackendView
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.execution.placement.places import Places
+from agentflow.execution.placement.function_placement import Placements
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
 from agentflow.observe.status.run_time.measures import Setting
@@ -19,7 +19,7 @@ from agentflow.observe.status.run_time.standstill import standstill_of
 from agentflow.observe.waits import stretches_of
 
 
-def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Setting | None:
+def setting_of(backend: BackendView, run_id: RunId, placements: Placements | None) -> Setting | None:
     """Return a run's setting, or None if the masters have released it. Call it inside `BackendView.read`."""
     plane, telemetry = backend.plane(), backend.telemetry()
     run = plane.runs.get(run_id)
@@ -54,10 +54,10 @@ def setting_of(backend: BackendView, run_id: RunId, places: Places | None) -> Se
         queued_until={each: _queued_until(plane.runs[each], run) for each in ahead},
         has_call_option=backend.deployment.holds_nodes,
         has_grown=bool(run.grafts),
-        places=places,
+        placements=placements,
         standstill=standstill_of(backend, run_id),
     )
-    return setting if places is None else _with_options(setting, places)
+    return setting if placements is None else _with_options(setting, placements)
 
 
 def _was_absent(worker: WorkerState, at: float) -> bool:
@@ -65,12 +65,12 @@ def _was_absent(worker: WorkerState, at: float) -> bool:
     return worker.was_draining(at) or (not worker.alive and worker.lost_at < at)
 
 
-def _with_options(setting: Setting, places: Places) -> Setting:
+def _with_options(setting: Setting, placements: Placements) -> Setting:
     """Describe what ran the calls, if `executor=` has taken all functions from their workers' executor."""
-    if all(each.is_mostly_in_processes for each in places.of_run):
+    if all(each.is_mostly_in_processes for each in placements.of_run):
         slots = min(setting.slots, core_count()) if setting.executor == "threads" else setting.slots
         return replace(setting, executor="processes", cores=core_count(), gils=0, slots=slots)
-    if all(each.executor == "threads" for each in places.of_run):
+    if all(each.executor == "threads" for each in placements.of_run):
         return replace(setting, executor="threads", cores=core_count(), gils=int(has_gil()))
     return setting
 

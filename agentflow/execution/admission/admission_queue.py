@@ -46,7 +46,7 @@ class Profile:
     is_light: bool = False
     """Whether that one used far less CPU time than the batches beside it."""
     function: object = None
-    """As in `Place`, or the run if the function is unknown."""
+    """As in `FunctionPlacement`, or the run if the function is unknown."""
 
 
 @dataclass(eq=False, slots=True)
@@ -63,7 +63,7 @@ class Ticket:
     """It does not start while this many batches of its function run. With 0 it waits for a process."""
 
 
-class Line:
+class AdmissionQueue:
     """The running and the waiting batches, by their first attempts. The gate's lock guards it and their profiles."""
 
     def __init__(self, cores: int) -> None:
@@ -144,14 +144,16 @@ class Line:
             if not eligible:
                 break
             key = self.take_turn(eligible).order.attempt
-            self.running[key], self._moved = self.begin(key), now
+            self.running[key] = self.begin(key)
+            self._moved = now
             started.append(key)
         return started
 
     def take_turn(self, tickets: list[Ticket]) -> Ticket:
         """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
         oldest = min(tickets, key=self._position)
-        run, priority = oldest.order.run, oldest.order.priority
+        run = oldest.order.run
+        priority = oldest.order.priority
         alike = [other for other in tickets if other.order.run == run and other.order.priority == priority]
         first = min(alike, key=lambda ticket: (ticket.order.place, ticket.order.task))
         # The run has used its oldest position. If it kept it, other runs would never get a turn.
@@ -180,7 +182,8 @@ class Line:
 
     def _count_overdue(self, now: float, max_tasks: float) -> int:
         """Return how many batches start regardless of the limits, because nothing has moved for too long."""
-        stuck_secs, running = now - self._moved, self.running.values()
+        stuck_secs = now - self._moved
+        running = self.running.values()
         if len(running) >= max_tasks:  # each further task may exhaust the memory
             return int(stuck_secs >= PATIENCE_SECS)
         patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
@@ -198,7 +201,8 @@ class Line:
         # The first test spares counting the hundreds of slots that a user may have chosen.
         if not any(ticket.adapts for ticket in self.waiting.values()) or len(self.awake()) < self._width(now):
             return list(self.waiting.values())
-        counts, runs = self._counts(), {ticket.order.run for ticket in running}
+        counts = self._counts()
+        runs = {ticket.order.run for ticket in running}
         priority = max(ticket.order.priority for ticket in running)
 
         def may_pass(ticket: Ticket) -> bool:

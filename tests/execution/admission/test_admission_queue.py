@@ -7,11 +7,11 @@ import random
 import pytest
 
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.admission.line import (
+from agentflow.execution.admission.admission_queue import (
     MAX_ALONE_SECS,
     PATIENCE_SECS,
     SERIAL_PATIENCE_SECS,
-    Line,
+    AdmissionQueue,
     Profile,
     Ticket,
 )
@@ -29,7 +29,7 @@ def batches(profile, count=128, **fields):
 
 
 def waiting_line(*tickets, cores=1):
-    line = Line(cores)
+    line = AdmissionQueue(cores)
     line.waiting = {each.order.attempt: each for each in tickets}
     return line
 

@@ -26,7 +26,7 @@ SMALL_ARGUMENT_BYTES: Final = 1 << 14
 
 
 @dataclass(eq=False)
-class Place:
+class FunctionPlacement:
     """The calls of one function in a run. The gate's lock guards the counts; other fields change in one assignment."""
 
     name: str
@@ -71,7 +71,8 @@ class Place:
 
     def settle(self, executor: str, why: str) -> None:
         """Run all further calls in one place."""
-        self.executor, self.why = executor, why
+        self.executor = executor
+        self.why = why
 
     def drop_snapshot(self) -> None:
         """Free the snapshot and its copies."""
@@ -86,23 +87,23 @@ class Place:
 
 
 @dataclass(eq=False)
-class Places:
-    """The places of one workflow. Any thread may read it."""
+class Placements:
+    """The placements of one workflow. Any thread may read it."""
 
-    own: list[Place]
-    by_position: Sequence[Place | None]
+    own: list[FunctionPlacement]
+    by_position: Sequence[FunctionPlacement | None]
     """Empty if all tasks have the same."""
     cores: int
     """Those of the machine."""
-    of_run: list[Place] = field(default_factory=list)
+    of_run: list[FunctionPlacement] = field(default_factory=list)
     """Those of the submitted workflow and of all that its tasks have returned, which share this list."""
 
-    def at(self, position: int) -> Place | None:
-        """Return the place of a call; None for a task without a function."""
+    def at(self, position: int) -> FunctionPlacement | None:
+        """Return the placement of a call; None for a task without a function."""
         return self.by_position[position] if self.by_position else self.own[0]
 
-    def of(self, orders: Sequence[Order]) -> list[Place]:
-        """Return the distinct places of a batch."""
+    def of(self, orders: Sequence[Order]) -> list[FunctionPlacement]:
+        """Return the distinct placements of a batch."""
         if orders[0].kind not in CALLS:
             return []
         if not self.by_position:
@@ -111,33 +112,33 @@ class Places:
 
     def constants_of(self, orders: Sequence[Order]) -> Constants:
         """Return the constants of a batch's functions. The task that joins the chunks of a map has those of all."""
-        return Constants.union(place.constants for place in self.of(orders) or self.own)
+        return Constants.union(placement.constants for placement in self.of(orders) or self.own)
 
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls."""
-        if len({place.batch_key for place in self.own}) > 1:
+        if len({placement.batch_key for placement in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
-        place = self.own[0]
-        may_use_processes = place.is_as_submitted and place.executor != "threads"
+        placement = self.own[0]
+        may_use_processes = placement.is_as_submitted and placement.executor != "threads"
         if not may_use_processes or any(run.dependencies):
             return run.rules
         # A batch costs more in a process than on a thread, and there are only as many processes as cores.
         rules = replace(run.rules, growth=64, cores=self.cores)
-        if place.asked:
+        if placement.asked:
             # The pool has fewer processes than the workers have slots, so idle slots cost nothing.
             rules = replace(rules, trusted_count=1)
-        if place.argument_bytes < SMALL_ARGUMENT_BYTES:
+        if placement.argument_bytes < SMALL_ARGUMENT_BYTES:
             rules = replace(rules, longest_secs=LONGEST_BATCH_SECS)
         return rules
 
     def count_alike(self, orders: Sequence[Order]) -> int:
         """Return how many of the first orders of a batch can run together."""
-        if not (self.by_position and any(place.asked for place in self.of(orders))):
+        if not (self.by_position and any(placement.asked for placement in self.of(orders))):
             return len(orders)
-        keys = [place and place.batch_key for place in map(self.at, calls_of(orders))]
+        keys = [placement and placement.batch_key for placement in map(self.at, calls_of(orders))]
         return next((at for at, key in enumerate(keys) if key != keys[0]), len(keys))
 
     def close(self) -> None:
         """Free the snapshots, because the run has ended."""
-        for place in self.of_run:
-            place.drop_snapshot()
+        for placement in self.of_run:
+            placement.drop_snapshot()

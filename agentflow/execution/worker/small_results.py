@@ -14,7 +14,7 @@ from agentflow.ids import AttemptId
 from agentflow.objects.small_pickles import values_of
 
 
-class SmallEnds(NamedTuple):
+class SmallResults(NamedTuple):
     """Some attempts of one batch, in order. The snapshots and their sizes are from `Snapshots.take`."""
 
     attempts: list[AttemptId]
@@ -27,7 +27,7 @@ class SmallEnds(NamedTuple):
     peak_bytes: list[int]
 
     @classmethod
-    def of_rows(cls, cells: list[Any]) -> SmallEnds:
+    def of_rows(cls, cells: list[Any]) -> SmallResults:
         """Return the columns of rows that were concatenated."""
         width = len(cls._fields)
         return cls._make(cells[column::width] for column in range(width))
@@ -46,7 +46,8 @@ class SmallEnds(NamedTuple):
 
     def completions(self, sizes: Sequence[int]) -> list[Ended]:
         """Return the completions, given the sizes of the stored values. Consecutive attempts share a range."""
-        attempts, count = self.attempts, len(self.attempts)
+        attempts = self.attempts
+        count = len(self.attempts)
         ends: list[Ended] = []
         start = 0
         for stop in (*compress(range(count), self.peak_bytes), count):  # a range cannot carry a peak
