@@ -109,6 +109,37 @@ def test_every_page_of_the_manual_is_found_from_its_first():
     assert set(re.findall(r"\]\(([\w/-]+\.md)\)", MANUAL["README.md"])) == {*MANUAL} - {"README.md"}
 
 
+def test_the_manual_lists_every_notebook_with_what_it_teaches():
+    listed = re.findall(r"^- \[.+\]\(\.\./(\w+\.ipynb)\): \w", MANUAL["README.md"], re.MULTILINE)
+    assert sorted(listed) == [path.name for path in NOTEBOOKS]
+
+
+def table_rows(text, heading):
+    """Return the cells of each row of the table in a section, without the table's header."""
+    section = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    lines = [line for line in section.splitlines() if line.startswith("| ")]
+    return [line.strip("| ").split(" | ") for line in lines[1:]]
+
+
+def test_the_speed_table_quotes_the_measured_figures():
+    measured = {}
+    for row in table_rows(MANUAL["reference/figures.md"], "Ordinary jobs"):
+        job, loop, auto, joblib_default, joblib_best, dask_default, dask_best, threads, _processes = row
+        measured[f"{job} ({loop})".lower()] = [threads, auto, joblib_best, dask_best]
+        if "HTTP requests" in job:
+            assert f"the requests take {joblib_default} and {dask_default}." in README
+    quoted = {job.lower(): times for job, *times in table_rows(README, "Speed")}
+    assert quoted == {job: measured.get(job) for job in quoted}
+
+
+def test_the_conclusion_on_speed_follows_from_the_table():
+    rows = table_rows(README, "Speed")
+    assert "it is faster in all six jobs" in README
+    assert len(rows) == 6
+    for job, threads, auto, joblib, _dask in rows:
+        assert float(joblib) < min(float(threads), float(auto)), job
+
+
 @pytest.mark.parametrize(
     ("name", "text"),
     [("README.md", README), *((f"guide/{name}", text) for name, text in MANUAL.items()), *notebooks()],
