@@ -201,6 +201,10 @@ CLAIMS = {
         "def bootstrap": r"2 done.*1 lost with a worker",
         "by_hour.plot": "5:00 5%, 12:00 15%, 21:00 31%.*<Figure",
         "by_weather.plot": "<Figure",
+        "def hours_lost": "7 at 6:00, 18 at 19:00",
+        # Which of the two "auto" chooses depends on the machine.
+        "automatic = ": r"hours_lost\s+ran\s+(on\s+threads|in\s+processes)",
+        "on_processes.check": r"^ok: .* 5 of 19 calls; all agree.* results from a process",
     },
     "07_your_own_algorithm": {
         "found = af.explore": r"value=coffee.*value=tea.*violated: copies agree",
