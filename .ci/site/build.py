@@ -26,6 +26,8 @@ OUT = ROOT / ".out" / "docs"
 PUBLIC = "Import only from the [public modules](../guide/architecture.md#public-modules)."
 API_INDEX = "guide/reference/api.md"
 API_NAME = re.compile(r"`(?P<name>[\w.]+)`(?:<!-- (?P<module>[\w.]+) -->)?")
+SOURCE_LINK = re.compile(r"\[(?P<text>[^]]+)\]\(\.\./agentflow/[\w/.]+\)")
+"""A link to a source file, which the site does not have."""
 API_SUBJECT = re.compile(r"^### (?P<title>.+)\n(?P<body>(?:(?!#).*\n)+)", re.MULTILINE)
 
 
@@ -55,10 +57,8 @@ def main() -> None:
 def _pages(outputs: list[str]) -> Iterator[tuple[str, str]]:
     """Yield the name and Markdown of each page, and append the HTML of cell outputs to `outputs`."""
     yield "index.md", _link_to_pages(_read(ROOT / "README.md").replace("](notebooks/", "]("))
-    yield (
-        "guide/contributing.md",
-        _read(ROOT / ".github/CONTRIBUTING.md").replace("](../notebooks/guide/", "]("),
-    )
+    contributing = _read(ROOT / ".github/CONTRIBUTING.md").replace("](../notebooks/guide/", "](")
+    yield "guide/contributing.md", SOURCE_LINK.sub(r"\g<text>", contributing)
     for path in (NOTEBOOKS / "guide").rglob("*.md"):
         name, text = path.relative_to(NOTEBOOKS).as_posix(), _link_to_pages(_read(path))
         yield name, API_SUBJECT.sub(_link_to_docstrings, text) if name == API_INDEX else text

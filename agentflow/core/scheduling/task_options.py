@@ -3,8 +3,11 @@
 An omitted option differs from one passed as None: only an option that was passed can clash with a
 parameter of the task's function. Such a clash is an error, except for `YIELDING_OPTIONS`.
 
-To add an option: give `TaskNode` a field at its end, name it in `YIELDING_OPTIONS`, and declare it in `Workflow.add`
-and `Workflow.map`.
+To add an option:
+
+1. Give `TaskNode` a field at its end, and a parameter in the `__init__` that it declares for type checkers.
+2. Name it in `YIELDING_OPTIONS`.
+3. Declare it in `Workflow.add` and `Workflow.map`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The outcomes of attempts that did nothing but return a small result, as columns."""
+"""A table of the attempts of a batch that returned a small result, without an error or output.
+
+Storing and reporting such a result takes longer than a trivial call. So `BatchRun` only adds a row for each, and
+`Work.complete_small` later stores and reports all the rows at once. A worker process sends the table to its worker.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,21 @@ from agentflow.objects.small_pickles import values_of
 
 
 class SmallResults(NamedTuple):
-    """Some attempts of one batch, in order. The snapshots and their sizes are from `Snapshots.take`."""
+    """A table with one list for each column, and one row for each attempt, in batch order.
+
+    Attributes
+    ----------
+    attempts
+        The ids, which ascend.
+    snapshots, sizes
+        Each result as `Snapshots.take` has copied or pickled it, and its size in bytes.
+    findings
+        What the cache has observed during each call, such as the files that it read.
+    started, finished, cpu_secs
+        The times of each call.
+    peak_bytes
+        The peak memory of each call, or 0 if it was not measured.
+    """
 
     attempts: list[AttemptId]
     snapshots: list[Any]
@@ -28,38 +46,75 @@ class SmallResults(NamedTuple):
 
     @classmethod
     def of_rows(cls, cells: list[Any]) -> SmallResults:
-        """Return the columns of rows that were concatenated."""
+        """Return the table for a flat list: the cells of the first row, then those of the second, and so on."""
         width = len(cls._fields)
         return cls._make(cells[column::width] for column in range(width))
 
     def outcomes(self) -> list[CallOutcome]:
-        """Return an outcome for each attempt."""
-        measures = self.started, self.finished, self.cpu_secs, self.peak_bytes
-        values = [
-            Observed(value, findings) if findings else value
-            for value, findings in zip(values_of(self.snapshots), self.findings, strict=True)
-        ]
-        return [
-            CallOutcome(value, None, started, finished, cpu, peak_bytes=peak)
-            for value, started, finished, cpu, peak in zip(values, *measures, strict=True)
-        ]
+        """Return an outcome for each row, for when the results have to be stored one by one after all."""
+        outcomes = []
+        for row, value in enumerate(values_of(self.snapshots)):
+            findings = self.findings[row]
+            outcome = CallOutcome(
+                value=Observed(value, findings) if findings else value,
+                error=None,
+                started=self.started[row],
+                finished=self.finished[row],
+                cpu_s=self.cpu_secs[row],
+                peak_bytes=self.peak_bytes[row],
+            )
+            outcomes.append(outcome)
+        return outcomes
 
-    def completions(self, sizes: Sequence[int]) -> list[Ended]:
-        """Return the completions, given the sizes of the stored values. Consecutive attempts share a range."""
-        attempts = self.attempts
-        count = len(self.attempts)
-        ends: list[Ended] = []
-        start = 0
-        for stop in (*compress(range(count), self.peak_bytes), count):  # a range cannot carry a peak
-            is_range = MIN_RANGE <= stop - start == attempts[stop - 1] - attempts[start] + 1
-            if is_range:
-                columns = self.started, self.finished, self.cpu_secs, sizes
-                ends.append(CompletedRange.of(attempts[start], *[column[start:stop] for column in columns]))
-                start = stop
-            for at in range(start, min(stop + 1, count)):
-                measures = self.started[at], self.finished[at], self.cpu_secs[at], sizes[at]
-                ends.append(
-                    Completion(attempts[at], Settlement.COMPLETED, *measures, peak_bytes=self.peak_bytes[at])
-                )
-            start = stop + 1
-        return ends
+    def completions(self, stored_sizes: Sequence[int]) -> list[Ended]:
+        """Return the reports for the masters, given the size of each result in the store.
+
+        Many consecutive attempts share one `CompletedRange`. That has no column for peak memory, so a row with a peak
+        gets its own `Completion`, and divides the other rows into groups.
+
+        Examples
+        --------
+        Of the attempts 1 to 20, attempt 18 has a peak. The two after it are too few for a range.
+
+        >>> cells = []
+        >>> for attempt in range(1, 21):
+        ...     cells += [attempt, "result", 8, None, 0.0, 0.0, 0.0, 4096 if attempt == 18 else 0]
+        >>> table = SmallResults.of_rows(cells)
+        >>> [(type(report).__name__, report.attempt) for report in table.completions(table.sizes)]
+        [('CompletedRange', 1), ('Completion', 18), ('Completion', 19), ('Completion', 20)]
+        """
+        all_rows = range(len(self.attempts))
+        rows_with_peak = compress(all_rows, self.peak_bytes)
+        reports: list[Ended] = []
+        group_start = 0
+        for row in rows_with_peak:
+            reports += self._report_group(all_rows[group_start:row], stored_sizes)
+            reports.append(self._report_row(row, stored_sizes))
+            group_start = row + 1
+        reports += self._report_group(all_rows[group_start:], stored_sizes)
+        return reports
+
+    def _report_group(self, rows: range, stored_sizes: Sequence[int]) -> list[Ended]:
+        """Return one range for adjacent rows without a peak if possible, and otherwise a completion for each."""
+        group = slice(rows.start, rows.stop)
+        attempts = self.attempts[group]
+        if len(attempts) >= MIN_RANGE and _are_consecutive(attempts):
+            columns = (self.started[group], self.finished[group], self.cpu_secs[group], stored_sizes[group])
+            return [CompletedRange.of(attempts[0], *columns)]
+        return [self._report_row(row, stored_sizes) for row in rows]
+
+    def _report_row(self, row: int, stored_sizes: Sequence[int]) -> Completion:
+        return Completion(
+            self.attempts[row],
+            Settlement.COMPLETED,
+            self.started[row],
+            self.finished[row],
+            self.cpu_secs[row],
+            stored_sizes[row],
+            peak_bytes=self.peak_bytes[row],
+        )
+
+
+def _are_consecutive(ascending: Sequence[AttemptId]) -> bool:
+    """Return whether ascending ids have no gap, as 4, 5, 6."""
+    return ascending[-1] - ascending[0] == len(ascending) - 1
