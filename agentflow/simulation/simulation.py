@@ -108,7 +108,7 @@ class Simulation(ClusterAPI):
         How long a write takes to become durable.
     compact_after : int, optional
         The number of log entries after which a master takes a snapshot and truncates its log; it does so earlier if they
-        reach 16 MB. A master that is further behind is sent the snapshot.
+        reach 8 MiB, a limit that grows with the number of tasks. A master that is further behind is sent the snapshot.
     codec_check : bool
         Encode and decode every message of masters, workers, clients and agents, as if it crossed a network.
     nodes : mapping, sequence or class, optional

@@ -314,9 +314,11 @@ class Workflow(Viewable, SuggestsNames):
             a map the item's position. As with `rate_limit`, a function that can take the keyword receives it instead.
         executor : {"threads", "processes", "auto"}, optional
             Where the call runs, in place of the cluster's choice. With "auto", calls begin on threads and move to
-            processes if they compute. In both they have copies of the globals of their submission, unless one of those
-            cannot be sent, and a process lacks the program's settings inside libraries. Only "processes" protects the
-            kernel from a crash. As with `rate_limit`, a function that can take the keyword receives it.
+            processes if they compute. On both they have copies of the globals, as those were at submission. But a
+            function that needs the originals, such as one that uses a lock or a connection or appends to a list in
+            one of your modules, stays on threads and shares all your variables. A process lacks the program's
+            settings inside libraries. Only "processes" protects the kernel from a crash. As with `rate_limit`, a
+            function that can take the keyword receives it.
         kwargs : dict, optional
             Further keyword arguments of the function, for names that are also options.
 
