@@ -22,6 +22,7 @@ from agentflow.core.nodes.plane_clock import DRIFT_SECS, WallClock
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import Campaign, Message, RaftConfig, RaftMachine, Stored, Transfer
 from agentflow.core.raft.confchange import members
+from agentflow.core.raft.config import non_default_settings
 from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
@@ -308,7 +309,7 @@ class MasterProcess(NodeProcess):
         addresses = {
             each: self.addresses[each] for each in self.masters if each in current and each in self.addresses
         }
-        return ClusterInfo(addresses, _non_default(self._raft), dataclasses.asdict(self._health))
+        return ClusterInfo(addresses, non_default_settings(self._raft), dataclasses.asdict(self._health))
 
     def report(self, request: StatusRequest) -> NodeReport:
         """Return the master's state and the log entries that the client lacks."""
@@ -341,12 +342,6 @@ class MasterProcess(NodeProcess):
                 tables_ahead=machine.clock.ahead + machine.clock.step(machine.plane, is_applied=True),
             ),
         )
-
-
-def _non_default(raft: RaftConfig) -> dict[str, Any]:
-    """Return only the settings that differ from the defaults, because an older client does not know every name."""
-    defaults = dataclasses.asdict(RaftConfig())
-    return {name: value for name, value in dataclasses.asdict(raft).items() if value != defaults[name]}
 
 
 def _check_members(name: NodeId, stored: Stored, raft: RaftConfig) -> None:

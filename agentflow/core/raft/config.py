@@ -273,6 +273,21 @@ class RaftConfig:
             raise _invalid("lease_reads", True, "needs check_quorum=True", "set both")
 
 
+def non_default_settings(config: RaftConfig) -> dict[str, Any]:
+    """Return the fields that differ from their defaults. `RaftConfig(**settings)` restores the whole.
+
+    Settings are stored and sent in this form, so that an older release can read them as long as the fields that it
+    does not know have their defaults. The reader fills in its own defaults, so a released default must not change.
+
+    Examples
+    --------
+    >>> non_default_settings(RaftConfig(pre_vote=False, check_quorum=True))
+    {'pre_vote': False}
+    """
+    defaults = dataclasses.asdict(RaftConfig())
+    return {name: value for name, value in dataclasses.asdict(config).items() if value != defaults[name]}
+
+
 def _check_peers(peers: object) -> tuple[NodeId, ...]:
     if isinstance(peers, str) or not isinstance(peers, Iterable):
         raise _invalid("peers", peers, "is not a list of names", "pass a list of node ids")

@@ -87,8 +87,10 @@ class HomeSettings(msgspec.Struct, frozen=True):
         The Unix time at which the cluster was created. All its processes measure time from it.
     asked : dict
         The arguments `masters`, `workers`, `executor` and `max_tasks` that it was created with.
-    raft, health : dict
-        The fields of `RaftConfig` and `HealthCheckConfig`. `raft["peers"]` lists the initial members.
+    raft : dict
+        Fields of `RaftConfig`; a missing one has its default. `raft["peers"]` lists the initial members.
+    health : dict
+        The fields of `HealthCheckConfig`.
     masters, workers : tuple, dict
         The current nodes.
     made : tuple of int

@@ -20,6 +20,7 @@ from agentflow.backends.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.backends.masters import master_names
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.core.raft import RaftConfig
+from agentflow.core.raft.config import non_default_settings
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.execution.worker.locks import ClusterLocks
@@ -77,7 +78,7 @@ def new_settings(
             "executor": executor,
             "max_tasks": _slots_of(specs, max_tasks),
         },
-        raft={**{each: getattr(raft, each) for each in raft.__dataclass_fields__}, "peers": names},
+        raft={**non_default_settings(raft), "peers": names},
         health={each: getattr(health_check, each) for each in health_check.__dataclass_fields__},
         masters=names,
         workers={f"worker-{i + 1}": settings_of(spec) for i, spec in enumerate(specs)},

@@ -1,5 +1,6 @@
 """What a cluster at a home is made with: settings that cannot work leave no folder, and some can be changed later."""
 
+import dataclasses
 import datetime
 import math
 import threading
@@ -146,19 +147,77 @@ def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
         changed_settings(tmp_path, there, new_settings(**USUAL), USUAL)
 
 
-def test_a_home_of_an_older_release_that_had_fewer_settings_takes_those_that_it_was_made_with(tmp_path):
-    config = af.RaftConfig(election_timeout_ms=700, heartbeat_interval_ms=70)
-    made = {**USUAL, "config": config}
-
-    def of_an_older_release():
-        settings = new_settings(**made)
-        return msgspec.structs.replace(
-            settings, raft={name: value for name, value in settings.raft.items() if name != "thrifty"}
-        )
-
+def test_a_home_stores_only_the_raft_settings_that_differ_from_the_defaults(tmp_path):
+    config = af.RaftConfig(election_timeout_ms=7000, pre_vote=False, check_quorum=True)
     home = Home(tmp_path)
-    home.found(of_an_older_release)
-    assert changed_settings(tmp_path, home.settings(), new_settings(**made), {"config": config})[1] == ()
+    home.found(lambda: new_settings(**{**USUAL, "masters": 1, "config": config}))
+    assert home.settings().raft == {"election_timeout_ms": 7000, "pre_vote": False, "peers": ["master-1"]}
+
+
+def test_a_raft_setting_that_returns_to_its_default_is_removed_from_the_home(tmp_path):
+    there = new_settings(**{**USUAL, "config": af.RaftConfig(pre_vote=False)})
+    given = {"config": af.RaftConfig()}
+    changed, fields = changed_settings(tmp_path, there, new_settings(**{**USUAL, **given}), given)
+    assert fields == ("config",)
+    assert changed.raft == {"peers": there.masters}
+
+
+def with_every_raft_field(settings):
+    return msgspec.structs.replace(settings, raft=dataclasses.asdict(af.RaftConfig(**settings.raft)))
+
+
+@pytest.mark.parametrize("has_every_field", [False, True])
+def test_a_home_changes_only_for_other_raft_settings_however_it_stores_them(tmp_path, has_every_field):
+    config = af.RaftConfig(election_timeout_ms=700, heartbeat_interval_ms=70, election_spread=(0.5, 0.8))
+    made = new_settings(**{**USUAL, "config": config})
+    home = Home(tmp_path)
+    home.found(lambda: with_every_raft_field(made) if has_every_field else made)
+    there = home.settings()
+    assert af.RaftConfig(**there.raft) == config.replace(peers=made.masters)
+    assert changed_settings(tmp_path, there, made, {"config": config}) == (there, ())
+
+    other = config.replace(pre_vote=False)
+    wanted = new_settings(**{**USUAL, "config": other})
+    changed, fields = changed_settings(tmp_path, there, wanted, {"config": other})
+    assert fields == ("config",)
+    assert af.RaftConfig(**changed.raft) == other.replace(peers=made.masters)
+
+
+def test_a_home_that_stores_every_raft_field_opens(tmp_path):
+    Home(tmp_path).found(lambda: with_every_raft_field(new_settings(**{**USUAL, "masters": 1, "workers": 1})))
+    with af.Cluster(home=tmp_path) as cluster, ExitStack() as stack:
+        stack.callback(cluster.shutdown)
+        assert cluster.submit(abs, -1).result(timeout=90) == 1
+
+
+def test_the_raft_defaults_that_homes_leave_out_do_not_change():
+    # Another default would change existing homes, and masters of two releases would disagree. Add new fields here.
+    assert dataclasses.asdict(af.RaftConfig()) == {
+        "election_timeout_ms": 5000,
+        "heartbeat_interval_ms": 2000,
+        "replication_timeout_ms": 3000,
+        "peers": (),
+        "pre_vote": True,
+        "check_quorum": True,
+        "lease_reads": False,
+        "max_clock_drift": 0.1,
+        "max_size_per_message": 1048576,
+        "max_inflight_messages": 256,
+        "max_inflight_bytes": None,
+        "max_uncommitted_bytes": None,
+        "max_committed_bytes_per_ready": None,
+        "commit_notice_ms": 0,
+        "snapshot_timeout_ms": None,
+        "disable_proposal_forwarding": False,
+        "disable_config_validation": False,
+        "step_down_on_removal": True,
+        "commit_by_votes": True,
+        "apply_before_durable": False,
+        "join": False,
+        "election_spread": (0.5, 1.0),
+        "seal_changes": True,
+        "thrifty": False,
+    }
 
 
 def test_masters_draw_time_outs_of_which_two_fit_into_twice_the_greatest(tmp_path):
