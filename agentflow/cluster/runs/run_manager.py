@@ -75,14 +75,14 @@ from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_observation
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
-from agentflow.execution.cache.values import is_evicted, loaded, put_hit
+from agentflow.execution.cache.values import CachedValue, is_evicted, loaded, put_hit
 from agentflow.execution.engines.future_arguments import future_types
 from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
 from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in
 from agentflow.execution.submission.lost_writes import LostWrites
-from agentflow.execution.submission.shared_globals import SharedGlobals
+from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.telemetry.tracing import spans_here
@@ -197,15 +197,23 @@ class RunManager:
         `ClusterAPI.submit` documents the other parameters.
         """
         spans = spans_here() if self.is_traced else None
-        plan, settings = None, self.settings_for_tasks(settings)
+        settings = self.settings_for_tasks(settings)
+        plan = None
         if self._key_maker is not None:
             plan = plan_flow(self._key_maker, flow, settings, repeats)
             if reuse is None and not (repeats and repeats.has_committed):
                 report_start_over(flow, plan)
-        observes = is_reusable and repeats is None
-        submit = functools.partial(
-            self._submit, flow, key, timeout, keep, reuse, settings, tick, plan, observes
+        request = _Request(
+            flow=flow,
+            timeout=timeout,
+            keep=keep,
+            reuse=reuse,
+            settings=settings,
+            tick=tick,
+            plan=plan,
+            observes=is_reusable and repeats is None,
         )
+        submit = functools.partial(self._submit, request, key)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
         if repeats is not None:
             repeats.commit()
@@ -243,141 +251,87 @@ class RunManager:
         if self.retention is not None:
             self.retention.has_facts = True
 
-    def _submit(
-        self,
-        flow: Workflow,
-        key: str | None,
-        timeout: float | None,
-        keep: Keep,
-        reuse: Run | None,
-        settings: CallerSettings | None,
-        tick: Tick | None,
-        plan: Plan | None,
-        observes: bool,
-        traceparent: str = "",
-    ) -> Run:
-        if key is not None and (not isinstance(key, str) or not key):
-            raise InvalidConfig(
-                f"an idempotency key must be a non-empty string, not {key!r}", field="idempotency_key"
-            )
+    def _submit(self, request: _Request, key: str | None, traceparent: str = "") -> Run:
+        """Find the results that exist already, compile the workflow, warn of likely mistakes, and send the run."""
+        flow = request.flow
         is_new_key = key is None
-        key = key or self.backend.new_key()
+        key = self.backend.new_key() if key is None else _checked_key(key)
+        self._check_sources(flow)
+        if isinstance(request.keep, Iterator):  # it is read twice
+            request = request._replace(keep=list(request.keep))
+
+        code = self._read_code(request)
+        found = self._find_results(request, code)
+        command, table = self._compile(request, key, code, found, traceparent)
+        # This warning comes before the others, so that it also appears if the placement is refused.
+        if flow.asks_for_cache and self.cache is None and request.reuse is None:
+            warn_of_no_cache()
+        command = self._choose_placements(command, table)
+        watch = self._warn_of_mistakes(command, table)
+
+        run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
+        progress = progress_of(run)
+        progress.marks = code.marks
+        progress.definitions = code.definitions
+        progress.placements = table.placements
+        progress.watch = watch
+        if request.plan is not None:
+            progress.cache_hits = {attempt: hit.receipt.created for attempt, hit in found.hits.items()}
+
+        try:
+            return self._send(request, run, command, table, found.hits, is_new_key=is_new_key)
+        except Refused as error:
+            if not hasattr(error, "freed"):
+                raise
+            # An input was freed meanwhile. Once this process knows that, the next submission restores it.
+            source, at = found.sources[error.freed]
+            wait_for(source, functools.partial(_is_freed_or_final, source, at), request.timeout, "its update")
+            return self._submit(request, key, traceparent)
+
+    def _check_sources(self, flow: Workflow) -> None:
+        """Raise if a workflow takes an output of another cluster."""
         for output in flow.sources.values():
             if output.home is not self.cluster:
                 raise InvalidConfig(
                     f"{output!r} belongs to another cluster; pass its value instead", field="args"
                 )
-        if isinstance(keep, Iterator):  # it is read twice
-            keep = list(keep)
 
-        # Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes.
-        marks, definitions, hints = self._read_code(flow, is_thorough=reuse is not None, observes=observes)
-        taken, items, freed = Reusable()
-        if reuse is not None and hints is not None:
-            taken, items, freed = self._reusable(flow, marks, hints, reuse, plan, keep, timeout)
-        hits = {} if plan is None else plan.hits
-        cached = _new_attempts(hits) if hits else {}
-        sources = self._sources_of(flow)
+    # --- Submitting: finding results ------------------------------------------------------------------------
+
+    def _read_code(self, request: _Request) -> _Code:
+        """Read a workflow's code. Every run needs this, because any run may later be passed as `reuse=`."""
+        flow = request.flow
+        has_reuse = request.reuse is not None
+        fingerprinter = Fingerprinter(is_thorough=has_reuse)
+        marks = marks_of(flow, fingerprinter)
+        is_observed = request.observes and needs_observation(flow, fingerprinter)
+        if is_observed:
+            self.observe()
+        hints = hints_of_flow(flow, fingerprinter) if is_observed or has_reuse else None
+        return _Code(marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints)
+
+    def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
+        """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
+        reused = Reusable()
+        if request.reuse is not None:
+            reused = self._reusable(request, request.reuse, code)
+        taken = dict(reused.tasks)
+
+        hits: dict[AttemptId, CachedValue] = {}
+        if request.plan is not None and request.plan.hits:
+            cached = _new_attempts(request.plan.hits)
+            hits = {attempt: request.plan.hits[task] for task, attempt in cached.items()}
+            taken.update(cached)
+
+        sources = self._sources_of(request.flow)
         for source, _ in sources.values():
             source.caller.has_passed_on = True
         # An unfinished run may free a result before the masters get this submission.
         at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
-        taken = {**taken, **cached, **restore_sources(sources)}
-
-        command, table = compile_flow(
-            flow,
-            key=key,
-            payload=key,
-            keep=keep,
-            taken=taken,
-            settings=settings,
-            memory_bytes=self._memory_bytes,
-        )
-        # On threads alone a task can use the future itself, as it would in a plain loop.
-        if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
-            mark_futures(table)
-        if items:
-            table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
-        if plan is not None:
-            table.cache = plan.keys
-            # A result reaches the cache only if it is stored.
-            rules = msgspec.structs.replace(command.rules, may_consume=False, task_secs=TASK_SECS)
-            command = msgspec.structs.replace(command, rules=rules)
-        if freed:
-            command = msgspec.structs.replace(command, freed=tuple(table.position[task] for task in freed))
-        if at_risk:
-            presumed_stored = tuple(table.position[name] for name in at_risk if name not in taken)
-            command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
-        table.about, table.traceparent = (flow, marks), traceparent
-        table.hints = hints if hints and hints.needs_observation else None
-        command = self._finalize(command, tick)
-        if flow.asks_for_cache and self.cache is None and reuse is None:
-            warn_of_no_cache()
-        check_handles(self.backend, command, table)
-        self.backend.place(command, table)
-        if table.placements:
-            command = msgspec.structs.replace(command, rules=table.placements.rules_for(command))
-        self.lost_writes.check_all(table.calls)
-        self._shortage.check(command)
-        warn_of_copied_generators(command, table)
-
-        run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
-        progress = progress_of(run)
-        progress.marks, progress.definitions, progress.placements = marks, definitions, table.placements
-        if not self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
-            progress.watch = self._shared_globals.watch(command, table)
-        if plan is not None:
-            progress.cache_hits = {at: hits[task].receipt.created for task, at in cached.items()}
-
-        # Functions and arguments go to the object store. The masters get only the graph.
-        objects = self.backend.calls.objects
-        submission = _Submission(self, run, reuse, is_first=is_new_key or not self._has_calls(key))
-        try:
-            if submission.is_first or self._are_calls_stale(key):
-                self.backend.prepare_calls(table)
-                objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
-                if table.hints:
-                    objects.put(("facts", key), True)
-            submission.cached_bytes = sum(put_hit(objects, at, hits[task]) for task, at in cached.items())
-        except StorageFailed as error:
-            error.add_note(f"{flow.name!r} was not submitted")
-            raise
-        except KeyboardInterrupt:
-            submission.delete_stored()
-            raise
-        try:
-            self._commands.send(
-                CLIENT, command, timeout, on_reply=submission.on_reply, tasks=len(command.ids)
-            )
-        except Unknown as error:
-            error.key = key  # type: ignore[attr-defined]
-            raise
-        except Refused as error:
-            if not hasattr(error, "freed"):
-                raise
-            # An input was freed meanwhile. Once this process knows that, the next submission restores it.
-            source, at = sources[error.freed]
-            wait_for(source, functools.partial(_is_freed_or_final, source, at), timeout, "its update")
-            return self._submit(flow, key, timeout, keep, reuse, settings, tick, plan, observes, traceparent)
-        if submission.earlier is None:
-            return run
-        self._check_same_work(submission.earlier, table)
-        return submission.earlier
-
-    def _read_code(
-        self, flow: Workflow, *, is_thorough: bool, observes: bool
-    ) -> tuple[CodeMarks, Definitions, RunHints | None]:
-        """Read a workflow's code. It gets hints if it has to be observed, or if `reuse=` has to know whether it reads a clock."""
-        fingerprinter = Fingerprinter(is_thorough=is_thorough)
-        marks, hints = marks_of(flow, fingerprinter), None
-        if observes and needs_observation(flow, fingerprinter):
-            self.observe()
-            hints = hints_of_flow(flow, fingerprinter)
-        elif is_thorough:
-            hints = hints_of_flow(flow, fingerprinter)
-        return marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints
+        taken.update(restore_sources(sources))
+        return _FoundResults(taken=taken, reused=reused, hits=hits, sources=sources, at_risk=at_risk)
 
     def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
         """Return the run and the task for each of a workflow's placeholders."""
@@ -389,26 +343,59 @@ class RunManager:
             sources[name] = run, run.position[output.task]
         return sources
 
-    def _reusable(
-        self,
-        flow: Workflow,
-        marks: CodeMarks,
-        hints: RunHints,
-        run: Run,
-        plan: Plan | None,
-        keep: Keep,
-        timeout: float | None,
-    ) -> Reusable:
+    def _reusable(self, request: _Request, run: Run, code: _Code) -> Reusable:
+        """Return the results of an earlier run that the workflow can take over."""
         if not isinstance(run, Run) or run.id not in self.registry:
             is_run_id = isinstance(run, str) and run in self.all()
             hint = f"; write reuse=cluster.attach({run!r})" if is_run_id else ""
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         progress_of(run).note_outcome_read()
         kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
-        tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
-        hits = None if plan is None else plan.hits
+        tables = self._read_current(
+            run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), request.timeout
+        )
+        hits = None if request.plan is None else request.plan.hits
         settings = self.settings_for_tasks()
-        return reusable(flow, marks, hints, progress_of(run), kept, tables, hits, keep, settings)
+        assert code.hints is not None
+        return reusable(
+            request.flow, code.marks, code.hints, progress_of(run), kept, tables, hits, request.keep, settings
+        )
+
+    # --- Submitting: compiling ------------------------------------------------------------------------------
+
+    def _compile(
+        self, request: _Request, key: str, code: _Code, found: _FoundResults, traceparent: str
+    ) -> tuple[SubmitRun, CallTable]:
+        """Return the command for the masters, and the table of calls for the workers."""
+        command, table = compile_flow(
+            request.flow,
+            key=key,
+            payload=key,
+            keep=request.keep,
+            taken=found.taken,
+            settings=request.settings,
+            memory_bytes=self._memory_bytes,
+        )
+        # On threads alone a task can use the future itself, as it would in a plain loop.
+        if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
+            mark_futures(table)
+        if items := found.reused.items:
+            table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
+        if request.plan is not None:
+            table.cache = request.plan.keys
+            # A result reaches the cache only if it is stored.
+            rules = msgspec.structs.replace(command.rules, may_consume=False, task_secs=TASK_SECS)
+            command = msgspec.structs.replace(command, rules=rules)
+        if found.reused.freed:
+            freed = tuple(table.position[task] for task in found.reused.freed)
+            command = msgspec.structs.replace(command, freed=freed)
+        if found.at_risk:
+            presumed_stored = tuple(table.position[name] for name in found.at_risk if name not in found.taken)
+            command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
+        table.about = (request.flow, code.marks)
+        table.traceparent = traceparent
+        table.hints = code.hints if code.hints and code.hints.needs_observation else None
+        return self._finalize(command, request.tick), table
 
     def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
@@ -423,6 +410,69 @@ class RunManager:
             command = msgspec.structs.replace(command, tick=tick)
         check_readable(command.packed())
         return command
+
+    def _choose_placements(self, command: SubmitRun, table: CallTable) -> SubmitRun:
+        """Choose threads or processes for each function, and return the command with the rules that suit the choice."""
+        check_handles(self.backend, command, table)
+        self.backend.place(command, table)
+        if not table.placements:
+            return command
+        return msgspec.structs.replace(command, rules=table.placements.rules_for(command))
+
+    # --- Submitting: warning --------------------------------------------------------------------------------
+
+    def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> GlobalsWatch | None:
+        """Warn of the mistakes that show in the calls. Return the watch for those that show only while they run."""
+        self.lost_writes.check_all(table.calls)
+        self._shortage.check(command)
+        warn_of_copied_generators(command, table)
+        if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
+            return None
+        return self._shared_globals.watch(command, table)
+
+    # --- Submitting: sending --------------------------------------------------------------------------------
+
+    def _send(
+        self,
+        request: _Request,
+        run: Run,
+        command: SubmitRun,
+        table: CallTable,
+        hits: Mapping[AttemptId, CachedValue],
+        *,
+        is_new_key: bool,
+    ) -> Run:
+        """Put the calls and the cache's hits into the object store, and send only the graph to the masters.
+
+        Return `run`, or the run that this process already has for the idempotency key.
+        """
+        key = command.key
+        objects = self.backend.calls.objects
+        submission = _Submission(self, run, request.reuse, is_first=is_new_key or not self._has_calls(key))
+        try:
+            if submission.is_first or self._are_calls_stale(key):
+                self.backend.prepare_calls(table)
+                objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
+                if table.hints:
+                    objects.put(("facts", key), True)
+            submission.cached_bytes = sum(put_hit(objects, attempt, hit) for attempt, hit in hits.items())
+        except StorageFailed as error:
+            error.add_note(f"{request.flow.name!r} was not submitted")
+            raise
+        except KeyboardInterrupt:
+            submission.delete_stored()
+            raise
+        try:
+            self._commands.send(
+                CLIENT, command, request.timeout, on_reply=submission.on_reply, tasks=len(command.ids)
+            )
+        except Unknown as error:
+            error.key = key  # type: ignore[attr-defined]
+            raise
+        if submission.earlier is None:
+            return run
+        self._check_same_work(submission.earlier, table)
+        return submission.earlier
 
     def _are_calls_stale(self, key: str) -> bool:
         """Return whether the calls stored under an idempotency key were left by a crash and must be replaced."""
@@ -829,6 +879,47 @@ class RunManager:
         return "" if run in self.registry else "the run was released; submit the workflow again"
 
 
+class _Request(NamedTuple):
+    """What the caller has asked for. `RunManager.submit` describes the fields that are its parameters."""
+
+    flow: Workflow
+    timeout: float | None
+    keep: Keep
+    reuse: Run | None
+    settings: CallerSettings
+    tick: Tick | None
+    plan: Plan | None
+    """The cache's keys and hits, if the cluster has a cache."""
+    observes: bool
+    """Whether calls that may use files are observed, so that a later `reuse=` can tell whether those have changed."""
+
+
+class _Code(NamedTuple):
+    """What a submission has read from a workflow's code."""
+
+    marks: CodeMarks
+    """The hashes by which `reuse=` and `retry` recognize unchanged code."""
+    definitions: Definitions
+    """The user's functions as they were submitted, by which a later redefinition is recognized."""
+    hints: RunHints | None
+    """What the calls may read, such as files or a clock. Only a run that is observed or has `reuse=` needs them."""
+
+
+class _FoundResults(NamedTuple):
+    """The results that a new run need not compute. A placeholder is its task for the output of another run."""
+
+    taken: dict[TaskId, AttemptId]
+    """The tasks that start with a value: reused ones, hits in the cache, and placeholders whose values were restored."""
+    reused: Reusable
+    """What it takes over from the run in `reuse=`."""
+    hits: dict[AttemptId, CachedValue]
+    """The values from the cache, by the attempts under which they will be stored."""
+    sources: dict[TaskId, tuple[RunProgress, int]]
+    """For each placeholder, the other run and the position of the task in it."""
+    at_risk: list[TaskId]
+    """The placeholders whose values an unfinished run may still free."""
+
+
 class _Released(NamedTuple):
     """A released run, with the attempts of the values that no other run needs."""
 
@@ -905,6 +996,14 @@ class _Submission:
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():
             objects.delete(("value", attempt))
+
+
+def _checked_key(key: object) -> str:
+    if not isinstance(key, str) or not key:
+        raise InvalidConfig(
+            f"an idempotency key must be a non-empty string, not {key!r}", field="idempotency_key"
+        )
+    return key
 
 
 def _is_freed_or_final(run: RunProgress, at: int) -> bool:
