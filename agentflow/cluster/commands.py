@@ -114,8 +114,9 @@ class Commands:
 
     def checked_timeout(self, timeout: float | None) -> float:
         """Validate a command timeout; None means the backend's default."""
-        limit = self._backend.default_timeout() if timeout is None else timeout
-        return validate.seconds("timeout", limit, positive=True, allow_infinity=True)
+        if timeout is None:
+            return self._backend.default_timeout()
+        return validate.seconds("timeout", timeout, positive=True, allow_infinity=True)
 
     def _check(self, commands: Sequence[ClientCommand], timeout: float | None) -> float:
         """Raise if the commands cannot be sent; return the timeout of each."""

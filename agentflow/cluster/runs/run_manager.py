@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from agentflow._util.live_handles import has_handles
 from agentflow._util.system.garbage import CollectionWatcher
 from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
@@ -330,7 +331,8 @@ class RunManager:
         at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
-        taken.update(restore_sources(sources))
+        if sources:
+            taken.update(restore_sources(sources))
         return _FoundResults(taken=taken, reused=reused, hits=hits, sources=sources, at_risk=at_risk)
 
     def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
@@ -413,7 +415,8 @@ class RunManager:
 
     def _choose_placements(self, command: SubmitRun, table: CallTable) -> SubmitRun:
         """Choose threads or processes for each function, and return the command with the rules that suit the choice."""
-        check_handles(self.backend, command, table)
+        if has_handles():  # the search takes as long as pickling the calls
+            check_handles(self.backend, command, table)
         self.backend.place(command, table)
         if not table.placements:
             return command
@@ -424,7 +427,8 @@ class RunManager:
     def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> GlobalsWatch | None:
         """Warn of the mistakes that show in the calls. Return the watch for those that show only while they run."""
         self.lost_writes.check_all(table.calls)
-        self._shortage.check(command)
+        if any(options.cap for options in command.options):
+            self._shortage.check(command)
         warn_of_copied_generators(command, table)
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None

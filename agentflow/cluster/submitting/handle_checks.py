@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow._util.live_handles import LiveHandle, has_handles
+from agentflow._util.live_handles import LiveHandle
 from agentflow.backends.backend import Backend
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import MapHandle, TaskHandle
@@ -16,8 +16,6 @@ from agentflow.serialization.pickling import find_pickled
 
 def check_handles(backend: Backend, command: SubmitRun, table: CallTable) -> None:
     """Raise `Unpicklable` if a task refers to a handle and may run where its proxy cannot reach this program."""
-    if not has_handles():  # the search takes as long as pickling the calls
-        return
     places = list(map(backend.distant_place, command.options))
     for place in sorted(set(places) - {""}):
         calls = table.calls

@@ -23,8 +23,6 @@ class SlotShortage:
 
     def check(self, command: SubmitRun) -> None:
         """Log a warning if the slots will limit a run's calls before their cap does."""
-        if not any(options.cap for options in command.options):
-            return
         counts = Counter(command.option_of or {0: len(command.ids)})
         for at, options in enumerate(command.options):
             cap = options.cap

@@ -51,9 +51,11 @@ def yield_to_function(
 
     The parameters in `filled` already have a value.
     """
-    for option in own.keys() & keywords_of(fn):
-        if own[option] is not None and option not in filled:
-            options[option], own[option] = own[option], None
+    for option, value in own.items():
+        # Reading a signature is slow, so that is tested last.
+        if value is not None and option not in filled and option in keywords_of(fn):
+            options[option] = value
+            own[option] = None
     return own
 
 
