@@ -64,3 +64,31 @@ def test_a_chain_of_maps_over_no_items_gives_an_empty_list(sim):
 
     for work in (chain, chain(), af.Workflow.from_dict(chain().to_dict())):
         assert sim.submit(work).result() == []
+
+
+def test_a_plain_map_runs_no_code_of_the_features_that_it_does_not_use(live):
+    def square(x):
+        return x * x
+
+    entered = set()
+
+    def note_module(frame, event, arg):
+        entered.add(frame.f_globals.get("__name__"))
+
+    live.map(square, range(8)).result(timeout=SOON)
+    before = sys.getprofile()
+    sys.setprofile(note_module)
+    try:
+        live.map(square, range(8)).result(timeout=SOON)
+    finally:
+        sys.setprofile(before)
+    assert "agentflow.cluster.runs.run_manager" in entered
+    assert not entered & {
+        "agentflow.cluster.cache",
+        "agentflow.cluster.freeing.freed_sources",
+        "agentflow.cluster.runs.task_errors",
+        "agentflow.cluster.submitting.reuse",
+        "agentflow.cluster.submitting.slot_shortage",
+        "agentflow.execution.cache.plan",
+        "agentflow.introspection.late_annotations",
+    }
