@@ -57,7 +57,7 @@ class Backlog:
         waiting = [
             each for each in plane.admitted(plane.queue.demands()) if any(one.meets(each) for one in own)
         ]
-        entered = [lane.tasks[0].at for each in waiting for lane in plane.queue.lanes_of(each)]
+        entered = [lane.tickets[0].at for each in waiting for lane in plane.queue.lanes_of(each)]
         has_waited = min(entered, default=math.inf) <= self._polled_at[0]
         self._polled_at.append(plane.at)
         # What waits in the engine could not go to another worker that becomes free.

@@ -8,8 +8,8 @@ from functools import cached_property
 
 from agentflow.backends.started import Started
 from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
+from agentflow.core.control.lanes import POOLED
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import POOLED
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId, RunId
 
@@ -68,7 +68,7 @@ class Account:
     def unassigned(self) -> Iterator[tuple[RunState, int, int]]:
         """Yield those of `ready` that the masters still have."""
         for lane in self.plane.queue.lanes():
-            yield from ((each.run, each.task, each.count) for each in lane.tasks if each.task != POOLED)
+            yield from ((each.run, each.task, each.count) for each in lane.tickets if each.task != POOLED)
             for run, pool in lane.pools.items():
                 yield from ((self.plane.runs[run], task, 1) for _, task in pool)
 

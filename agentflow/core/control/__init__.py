@@ -29,11 +29,27 @@ The path of a task:
 5. A failed attempt goes to `task_life._retry_or_fail`, and the attempts of a dead worker to
    `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails.
 
+The words of the queue:
+
+* A *ticket* is a task's claim to be served. It has the time at which the task entered the queue, and a sequence number.
+* The *score* decides which task goes first. A task enters with 250, 500, 750 or 1000 points for low, medium, high or urgent
+  priority, less 50 for each retry. It then *ages*: it gains 10 points per second.
+* The *rank* breaks ties between equal scores. It is the length of the longest chain of work that begins with the task.
+* A run may have a *run order*, in which its own ready tasks start so that few results are in memory at a time. A task's
+  number in it is its *ordinal*, and the lowest goes first. The ordinal 0 means that the task has none.
+* A *demand* is what a task needs in order to start: a kind of worker, resources, locks and limits. A *demand class* stands
+  for all demands that differ only in their lock keys and their amounts of resources.
+* A *tier* is a priority and a number of retries. A *lane* holds the tickets with one demand and tier, and its first task is
+  its *head*.
+* A *turn* is the service of one task of a priority. Priorities take turns so that none starves.
+
+Read the queue's modules in this sequence: `lanes`, `heads`, `ready_queue`, `turns`, `assigning`. Three more make it fast:
+`queue_index` and `listings` search many lanes, and `contenders` leaves out the tasks that cannot fit.
+
 The package `limits` holds back tasks for locks, `max_running=` and `rate_limit=`.
 
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
-`attempts` (the running ones), `priorities` (changing them during a run), `turns` (which one is served), `queue_index` and
-`listings` (searching the queue), `contenders` (the tasks that are worth trying), `graph` (dependents and ranks),
+`attempts` (the running ones), `priorities` (changing them during a run), `graph` (dependents and ranks),
 `added_tasks` (tasks added during a run), `retry` (rerunning settled tasks), `lineage` (what must rerun with them),
 `retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart), `snapshot` (serialization)
 and `prefetch` (only for replaying logs of disk format 1).

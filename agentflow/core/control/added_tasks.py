@@ -50,15 +50,15 @@ def _extend(run: RunState, ids: Sequence[TaskId], dependencies: Sequence[tuple[i
     return list(range(first, first + count))
 
 
-def _extend_order(run: RunState, first: int, places: Sequence[int]) -> None:
-    """Set the places of the tasks from `first` on in the run's order. A place of 0 means none."""
-    if run.order or any(places):
-        run.order = extended(run.order or [0] * first, places)
+def _extend_order(run: RunState, first: int, ordinals: Sequence[int]) -> None:
+    """Set the ordinals of the tasks from `first` on."""
+    if run.order or any(ordinals):
+        run.order = extended(run.order or [0] * first, ordinals)
 
 
-def _places_ahead(first: int, order: Sequence[int]) -> list[int]:
-    """Return places that put new tasks ahead of all existing ones, so that the newest work finishes first."""
-    return [place - 1 - first - len(order) for place in order]
+def _ordinals_ahead(first: int, order: Sequence[int]) -> list[int]:
+    """Return ordinals that put new tasks ahead of all existing ones, so that the newest work finishes first."""
+    return [ordinal - 1 - first - len(order) for ordinal in order]
 
 
 def _add_dependencies(run: RunState, task: int, others: Iterable[int]) -> None:
@@ -90,7 +90,7 @@ def add_items(run: RunState, expander: int, items: int) -> str:
     # The items also receive the expander's own inputs.
     needs = [(expander, *run.dependencies[expander])] * items
     waiting = [1 + _count_unsettled(run, expander)] * items
-    _append_items(run, expander, TaskKind.ITEM, needs, waiting, [run.place(expander)] * items)
+    _append_items(run, expander, TaskKind.ITEM, needs, waiting, [run.ordinal(expander)] * items)
     return ""
 
 
@@ -108,8 +108,8 @@ def resize_map(run: RunState, expander: int, count: int) -> list[int]:
         gather, items = run.gather_of[expander], items_of[expander]
         before = run.dependencies[gather][1:]
         needs = [(each, *run.dependencies[items[0]][1:]) for each in sources[len(items) :]]
-        places = [run.place(items[0])] * len(needs)
-        items += _append_items(run, expander, kind, needs, [0] * len(needs), places, len(items))
+        ordinals = [run.ordinal(items[0])] * len(needs)
+        items += _append_items(run, expander, kind, needs, [0] * len(needs), ordinals, len(items))
         _set_items(run, gather, items[:count])
         changed += [gather, *set(before).symmetric_difference(items[:count])]
         readers = [each for each in run.after(gather) if each in items_of]
@@ -157,9 +157,12 @@ def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> li
         if outcomes - {StateCode.COMPLETED} and not has_failure:
             continue
         waiting = [unfinished + int(run.state[each] != StateCode.COMPLETED) for each in sources]
-        places = _places_ahead(len(run.ids), range(1, len(sources) + 1)) if run.order else [0] * len(sources)
+        if run.order:
+            ordinals = _ordinals_ahead(len(run.ids), range(1, len(sources) + 1))
+        else:
+            ordinals = [0] * len(sources)
         needs = [(each, *others) for each in sources]
-        added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, places)
+        added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, ordinals)
         ready += [task for task in added if not run.waiting[task]]
         _drop_inputs(run, expander, TaskKind.STREAMED_EXPAND)
         is_unread = all(run.kind(each) is TaskKind.STREAMED_EXPAND for each in run.after(gather))
@@ -181,16 +184,16 @@ def _append_items(
     kind: TaskKind,
     needs: Sequence[tuple[int, ...]],
     waiting: Sequence[int],
-    places: Sequence[int],
+    ordinals: Sequence[int],
     start: int = 0,
 ) -> list[int]:
-    """Add a map's items from index `start` on, given each one's dependencies, number of unsettled dependencies and place."""
+    """Add a map's items from index `start` on, given each one's dependencies, number of unsettled dependencies and ordinal."""
     gather, first, count = run.gather_of[expander], len(run.ids), len(needs)
     stem = run.ids[gather]
     added = _extend(run, [f"{stem}[{start + i}]" for i in range(count)], needs)
     run.option_of = extended(run.option_of, [run.item_options[expander]] * count)
     run.waiting.extend(waiting)
-    _extend_order(run, first, places)
+    _extend_order(run, first, ordinals)
     if run.functions:
         run.functions = extended(run.functions, [run.functions[expander]] * count)
     _add_dependencies(run, gather, added)
@@ -244,7 +247,7 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     option_of = [offset + each for each in grown.option_of or [0] * len(ids)]
     run.option_of = extended(run.option_of, option_of)
     run.waiting.extend(map(len, needs))
-    _extend_order(run, base, _places_ahead(base, grown.order) or [0] * len(ids))
+    _extend_order(run, base, _ordinals_ahead(base, grown.order) or [0] * len(ids))
     functions = [base + each for each in grown.functions or [0] * len(ids)]
     run.functions = extended(run.functions or [0] * base, functions)
     run.function_names.update(enumerate(grown.function_names, base))

@@ -16,10 +16,10 @@ from agentflow.core.control import poison
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.contenders import Contenders
 from agentflow.core.control.demand import ANY_LOCKS, Demand
+from agentflow.core.control.heads import Head
 from agentflow.core.control.limits import handover, reservations
 from agentflow.core.control.next_batches import batch_to_follow
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.ready_queue import Head
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
@@ -64,7 +64,7 @@ def is_unblocked(tables: Tables, head: Head) -> bool:
 
 
 class Choice(NamedTuple):
-    """The task to assign; the `winner`, whose queue position its run uses; and the most urgent task that competed."""
+    """The task to assign; the `winner`, whose turn its run uses; and the most urgent task that competed."""
 
     head: Head
     winner: Head
@@ -141,35 +141,35 @@ class Round:
         if len(heads) == 1 and not (heads[0].demand.locks or heads[0].demand.resources):
             return Choice(heads[0], heads[0], heads[0])
         winner, top = self._tables.turns.choose(heads)
-        run = winner.waiting.run
-        if not run.place(winner.waiting.task):
+        run = winner.ticket.run
+        if not run.ordinal(winner.ticket.task):
             return Choice(winner, winner, top)
         # The run's order also decides between its tasks that ask for different resources, locks or workers.
         score = winner.lane.base_score
         heads_of_run = [
             head for head in self._contenders.heads(classes, run) if head.lane.base_score == score
         ]
-        return Choice(min(heads_of_run, key=Head.place_in_run, default=winner), winner, top)
+        return Choice(min(heads_of_run, key=Head.run_order_key, default=winner), winner, top)
 
     def _serve(self, choice: Choice, worker: WorkerState, slot: AttemptId = 0, behind: AttemptId = 0) -> None:
         """Assign the head of a lane to a shared `slot`, `behind` a batch, or to a free slot. Further tasks may go along."""
         tables = self._tables
-        waiting, demand, lane = choice.head
+        ticket, demand, lane = choice.head
         top = reservations.most_urgent_rival(tables, choice.head, choice.top) if demand.locks else choice.top
         tables.queue.serve(choice.head)
-        passes_higher = waiting.run.rules.takes_turns and choice.winner is not choice.top
+        passes_higher = ticket.run.rules.takes_turns and choice.winner is not choice.top
         batch: Sequence[int] = ()
-        if worker.is_given_batches and not passes_higher and cost_of(waiting.run, waiting.task) is not None:
+        if worker.is_given_batches and not passes_higher and cost_of(ticket.run, ticket.task) is not None:
             eligible = [peer for peer in tables.workers.values() if peer.alive and peer.meets(demand)]
-            if waiting.run.rules.takes_turns:  # older logs also divide the work among drained workers
+            if ticket.run.rules.takes_turns:  # older logs also divide the work among drained workers
                 eligible = [peer for peer in eligible if peer.takes_tasks]
             slots = sum(peer.parallelism for peer in eligible)
             until = tables.queue.overtaken_after(choice.head, worker)
-            batch = BatchPlan(waiting, lane, slots=slots, now=tables.at, overtaken_after=until).choose()
+            batch = BatchPlan(ticket, lane, slots=slots, now=tables.at, overtaken_after=until).choose()
         if len(batch) > 1 or behind:
-            tables.assign_batch(waiting, batch, lane, worker, behind)
+            tables.assign_batch(ticket, batch, lane, worker, behind)
         else:
-            tables.assign(waiting, worker, slot)
+            tables.assign(ticket, worker, slot)
         tables.turns.begin(choice.winner, top, tables.attempts_made, tables.at)
 
 

@@ -18,8 +18,8 @@ from agentflow.ids import AttemptId
 class Live(msgspec.Struct, frozen=True, gc=False):
     """A running attempt.
 
-    `order` is the queue position that its task had. `batch` is the first attempt of its batch, or 0 if it
-    runs alone.
+    `number` counts the attempts of its task, and `ticket_number` is that of the ticket with which the task was served.
+    `batch` is the first attempt of its batch, or 0 if it runs alone.
     """
 
     run: RunState
@@ -27,7 +27,7 @@ class Live(msgspec.Struct, frozen=True, gc=False):
     number: int
     worker: WorkerState
     assigned: float
-    order: int
+    ticket_number: int
     batch: AttemptId = 0
 
 
@@ -39,8 +39,8 @@ class LiveAttempts(Mapping[AttemptId, Live]):
     singles : dict
         The attempts that have records of their own, in any order. One must be here before it can end alone.
     ranges : dict
-        What is left of the other batches, by its first attempt, with that one's record and the size. Its tasks and queue
-        positions are consecutive. A range shrinks only at its front, so a batch has at most one.
+        What is left of the other batches, by its first attempt, with that one's record and the size. Its tasks and ticket
+        numbers are consecutive. A range shrinks only at its front, so a batch has at most one.
     """
 
     __slots__ = ("ranges", "singles")
@@ -104,10 +104,13 @@ class LiveAttempts(Mapping[AttemptId, Live]):
 
 
 def _later(first: Live, offset: int) -> Live:
-    return msgspec.structs.replace(first, task=first.task + offset, order=first.order + offset)
+    return msgspec.structs.replace(
+        first, task=first.task + offset, ticket_number=first.ticket_number + offset
+    )
 
 
 def _unpacked(start: AttemptId, first: Live, size: int) -> Iterator[tuple[AttemptId, Live]]:
-    run, task, number, worker, assigned, order, batch = msgspec.structs.astuple(first)
+    run, task, number, worker, assigned, ticket_number, batch = msgspec.structs.astuple(first)
     same = repeat(number), repeat(worker), repeat(assigned)
-    return enumerate(map(Live, repeat(run, size), count(task), *same, count(order), repeat(batch)), start)
+    attempts = map(Live, repeat(run, size), count(task), *same, count(ticket_number), repeat(batch))
+    return enumerate(attempts, start)

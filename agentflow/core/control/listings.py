@@ -1,7 +1,11 @@
 """A sorted list of queued items that finds those whose amounts of resources fit, without looking at them all.
 
-The list is divided into about √n blocks, and each block knows its smallest amounts. A search passes over a whole block if
-none of those fits.
+`queue_index` keeps its items in such lists. A *capacity* is what one worker offers, and an item *fits* into it if it needs no
+more of any resource.
+
+The list is divided into about √n blocks, and each block knows its smallest amounts. A search skips a whole block if none of
+those fits. For example, a block's items need (1 core, 8 GB), (2, 4) and (3, 5). Its smallest amounts are (1, 8) and (2, 4),
+because (2, 4) fits wherever (3, 5) does. Neither fits into (1, 6), so a search for that capacity skips the block.
 """
 
 from __future__ import annotations
@@ -18,27 +22,27 @@ Amounts: TypeAlias = tuple[float, ...]
 """An amount for each of some resources, in a fixed order."""
 
 UNLIMITED: Final[Amounts] = ()
-"""A capacity that limits no resource."""
+"""A capacity that limits no resource: it has no amount to compare with."""
 
 MIN_SPLIT: Final = 32
 """A block of up to this size is never split."""
 
-POSITION: Final = attrgetter("position")
+SORT_KEY: Final = attrgetter("sort_key")
 _LISTINGS: Final = attrgetter("listings")
 
 
 class Listing(NamedTuple, Generic[Item]):
-    """An item at its position in one row of a table, with the amounts that it needs."""
+    """An item, the table and row of the `QueueIndex` that list it, its key in that row, and the amounts that it needs."""
 
     table: Hashable
     row: Hashable
-    position: tuple[float, ...]
+    sort_key: tuple[float, ...]
     item: Item
     amounts: Amounts = ()
 
 
 class Listings(Generic[Item]):
-    """Listings in the order of their positions, which are unique."""
+    """Listings sorted by their keys, which are unique."""
 
     __slots__ = ("_blocks",)
 
@@ -49,7 +53,7 @@ class Listings(Generic[Item]):
         return bool(self._blocks)
 
     def add(self, listing: Listing[Item]) -> None:
-        """Insert a listing at its position."""
+        """Insert a listing."""
         if not self._blocks:
             self._blocks.append(_Block([listing]))
             return
@@ -57,6 +61,7 @@ class Listings(Generic[Item]):
         block = self._blocks[index]
         block.add(listing)
         size = len(block.listings)
+        # Tying the size of a block to the number of blocks keeps both near √n.
         if size > max(MIN_SPLIT, 2 * len(self._blocks)):
             halves = block.listings[: size // 2], block.listings[size // 2 :]
             self._blocks[index : index + 1] = map(_Block, halves)
@@ -76,11 +81,12 @@ class Listings(Generic[Item]):
         return (each for block in blocks for each in block.listings if _fits(each.amounts, capacities))
 
     def _block_for(self, listing: Listing[Item]) -> int:
-        return bisect_left(self._blocks, listing.position, hi=len(self._blocks) - 1, key=_Block.last_position)
+        """Return the index of the first block that does not end before a listing, or else of the last block."""
+        return bisect_left(self._blocks, listing.sort_key, hi=len(self._blocks) - 1, key=_Block.last_key)
 
 
 class _Block(Generic[Item]):
-    """Consecutive listings. `_smallest` caches the amounts that no other listing undercuts in every resource."""
+    """Consecutive listings. `_smallest` caches `_smallest_of` their amounts, and is None until a search needs it."""
 
     __slots__ = ("_smallest", "listings")
 
@@ -88,16 +94,16 @@ class _Block(Generic[Item]):
         self.listings = listings
         self._smallest: list[Amounts] | None = None
 
-    def last_position(self) -> tuple[float, ...]:
-        return self.listings[-1].position
+    def last_key(self) -> tuple[float, ...]:
+        return self.listings[-1].sort_key
 
     def add(self, listing: Listing[Item]) -> None:
-        insort(self.listings, listing, key=POSITION)
+        insort(self.listings, listing, key=SORT_KEY)
         self._smallest = None
 
     def remove(self, listing: Listing[Item]) -> None:
-        removed = self.listings.pop(bisect_left(self.listings, listing.position, key=POSITION))
-        assert removed is listing, "the positions in a row are unique"
+        removed = self.listings.pop(bisect_left(self.listings, listing.sort_key, key=SORT_KEY))
+        assert removed is listing, "the keys in a row are unique"
         if self._smallest is not None and listing.amounts in self._smallest:
             self._smallest = None
 
@@ -114,7 +120,7 @@ def _fits(amounts: Amounts, capacities: Sequence[Amounts]) -> bool:
 
 
 def _smallest_of(distinct: set[Amounts]) -> list[Amounts]:
-    """Return the amounts into which no other fits.
+    """Return the amounts into which no other fits. If any of `distinct` fits into a capacity, one of these does.
 
     Examples
     --------

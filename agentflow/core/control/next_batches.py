@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from agentflow.core.control.batching import cost_of, expected_secs
+from agentflow.core.control.heads import Head
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.ready_queue import Head
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
@@ -40,8 +40,8 @@ def is_due_for_next(calls_left: int, call_secs: float, queued_per_slot: float) -
 
 def batch_to_follow(tables: Tables, head: Head) -> tuple[WorkerState, AttemptId] | None:
     """Return a batch of the same run, with its worker, behind which the head of a lane should be assigned."""
-    run = head.waiting.run
-    if (run.cpu_share or 0.0) < MIN_CPU_SHARE or (cost := cost_of(run, head.waiting.task)) is None:
+    run = head.ticket.run
+    if (run.cpu_share or 0.0) < MIN_CPU_SHARE or (cost := cost_of(run, head.ticket.task)) is None:
         return None
     workers = [
         worker for worker in tables.workers.values() if worker.takes_tasks and worker.meets(head.demand)

@@ -8,8 +8,8 @@ identifies the cause.
 from __future__ import annotations
 
 from agentflow.core.control.demand import demand_of
+from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.ready_queue import Waiting
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Probe, Tables
 from agentflow.ids import NodeId, TaskId
@@ -79,7 +79,7 @@ def run_probe(tables: Tables, probe: Probe, workers: list[WorkerState]) -> list[
         run.move(task, StateCode.READY)
         run.ready_at[task] = tables.at
         tables.queue.entered += 1
-        tables.assign(Waiting(tables.at, tables.queue.entered, run, task, run.rank(task)), kept)
+        tables.assign(Ticket(tables.at, tables.queue.entered, run, task, run.rank(task)), kept)
         probe.attempt = tables.attempts_made
     if kept is not None and probe.attempt in kept.lent:
         return workers  # the run that the suspect waits for may have no other slot

@@ -2,7 +2,12 @@
 
 Invariant: a queued task keeps the time that it has waited, and a settled task keeps its priority.
 
-The chosen tasks get exactly the new priority. What they still wait for inherits it, as at submission.
+The plane calls `reprioritize` for a client's command. The chosen tasks get exactly the new priority, as their own. The tasks
+that they still wait for *inherit* it if it is higher than theirs, as at submission. A task's own priority is in its
+options, and an inherited one is in `RunState.lifted`.
+
+For example, `report` waits for `load`, and both are medium. Making `report` urgent lifts `load` to urgent. Making `report`
+low afterwards returns `load` to medium.
 """
 
 from __future__ import annotations
@@ -13,6 +18,7 @@ import msgspec
 
 from agentflow._util.graph_search import reachable
 from agentflow.core.control.added_tasks import grafted_tasks
+from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.runs import SETTLED, PriorityChange, RunState, owned
 from agentflow.core.control.tables import Tables
 
@@ -37,7 +43,7 @@ def reprioritize(tables: Tables, run: RunState, priority: int, tasks: Iterable[i
         return 0
     run.priority_changes += _records(run, changed, tables.at)
     tables.queue.change_lanes(run)
-    # A worker orders what it has not started by the priority in the assignment, so that has to be made again.
+    # A worker sorts its unstarted attempts by the priority that they were assigned with, so they must be assigned again.
     tables.recall(each for each, live in tables.live.items() if live.run is run and live.task in changed)
     if tables.directing:
         tables.changed[run.id] = run
@@ -46,15 +52,17 @@ def reprioritize(tables: Tables, run: RunState, priority: int, tasks: Iterable[i
 
 def _with_parts(run: RunState, tasks: Iterable[int]) -> set[int]:
     """Return the unsettled ones among these tasks, the items of their maps, and the workflows that they returned."""
-    gatherers, found, pending = set(run.gather_of.values()), set(), list(tasks)
+    gatherers = set(run.gather_of.values())
+    found: set[int] = set()
+    pending = list(tasks)
     while pending:
         task = pending.pop()
         if task in found or run.state[task] in SETTLED:
             continue
         found.add(task)
-        if task in gatherers:
+        if task in gatherers:  # it collects the results of a map, so its dependencies are the items
             pending += run.dependencies[task]
-        if task in run.grafts:
+        if task in run.grafts:  # it has returned a workflow
             pending += grafted_tasks(run, run.grafts[task])
     return found
 
@@ -69,27 +77,42 @@ def _upstream(run: RunState, tasks: Collection[int]) -> set[int]:
 
 
 def _set_priority(run: RunState, tasks: Iterable[int], priority: int) -> None:
-    """Give tasks options with this priority. Tasks that shared their options still do."""
-    options, option_of = owned(run.options), owned(run.option_of)
-    positions = {each: at for at, each in enumerate(options)}
-    variants = {at: at for at, each in enumerate(options) if each.priority == priority}
-
-    def variant_of(at: int) -> int:
-        if at not in variants:
-            changed = msgspec.structs.replace(options[at], priority=priority)
-            if changed not in positions:
-                positions[changed] = len(options)
-                options.append(changed)
-                run.priority_variants += 1
-            variants[at] = positions[changed]
-        return variants[at]
-
+    """Make this the own priority of some tasks, and of the items that their maps will add."""
+    options = owned(run.options)
+    option_of = owned(run.option_of)
+    count_before = len(options)
+    variants = _Variants(options, priority)
     for task in tasks:
-        option_of[task] = variant_of(option_of[task])
+        option_of[task] = variants.index_for(option_of[task])
         run.lifted.pop(task, None)
         if task in run.item_options:
-            run.item_options[task] = variant_of(run.item_options[task])
-    run.options, run.option_of = options, option_of
+            run.item_options[task] = variants.index_for(run.item_options[task])
+    run.priority_variants += len(options) - count_before
+    run.options = options
+    run.option_of = option_of
+
+
+class _Variants:
+    """Finds or appends, in a run's list of options, the *variants* that differ from others only by having this priority.
+
+    Tasks refer to their options by index. Those that shared their options before a change share the variant after it.
+    """
+
+    def __init__(self, options: list[TaskOptions], priority: int) -> None:
+        self._options = options
+        self._priority = priority
+        self._index_of = {each: index for index, each in enumerate(options)}
+        self._variant_of = {index: index for index, each in enumerate(options) if each.priority == priority}
+
+    def index_for(self, original: int) -> int:
+        """Return the index of the variant of the options at index `original`."""
+        if original not in self._variant_of:
+            variant = msgspec.structs.replace(self._options[original], priority=self._priority)
+            if variant not in self._index_of:
+                self._index_of[variant] = len(self._options)
+                self._options.append(variant)
+            self._variant_of[original] = self._index_of[variant]
+        return self._variant_of[original]
 
 
 def _inherit_again(run: RunState, tasks: set[int]) -> None:
@@ -98,7 +121,8 @@ def _inherit_again(run: RunState, tasks: set[int]) -> None:
         run.lifted.pop(task, None)
     pending = sorted({each for task in tasks for each in run.after(task) if run.state[each] not in SETTLED})
     while pending:
-        priority = run.priority(task := pending.pop())
+        task = pending.pop()
+        priority = run.priority(task)
         for before in run.dependencies[task]:
             if before in tasks and run.priority(before) < priority:
                 run.lifted[before] = priority
@@ -106,7 +130,10 @@ def _inherit_again(run: RunState, tasks: set[int]) -> None:
 
 
 def _records(run: RunState, changed: Mapping[int, int], at: float) -> tuple[PriorityChange, ...]:
-    """Return the records of a change, given the former priority of each task in ascending order of tasks."""
+    """Return a record for each pair of old and new priority. `changed` has the old ones, sorted by task.
+
+    A record lists its tasks as the start and stop of each range: tasks 3, 4, 5 and 9 have the bounds (3, 6, 9, 10).
+    """
     found: dict[tuple[int, int], list[int]] = {}
     for task, before in changed.items():
         bounds = found.setdefault((before, run.priority(task)), [])

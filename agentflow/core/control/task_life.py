@@ -88,7 +88,7 @@ def _decline(tables: Tables, completion: Completion) -> None:
     run, task = live.run, live.task
     run.tries[task] -= 1
     run.move(task, StateCode.READY)
-    tables.queue.put_back(run, task, tables.entered_at(run, task), live.order)
+    tables.queue.put_back(run, task, tables.entered_at(run, task), live.ticket_number)
     tables.turns.refund(completion.attempt)
     reason = "" if completion.error is None else completion.error.message
     if locks := run.option(task).locks:
@@ -197,7 +197,7 @@ def _requeue_unstarted(tables: Tables, attempt: AttemptId) -> None:
         requeue_batched(tables, run, task)
         return
     run.move(task, StateCode.READY)
-    tables.queue.put_back(run, task, tables.entered_at(run, task), live.order)
+    tables.queue.put_back(run, task, tables.entered_at(run, task), live.ticket_number)
 
 
 def requeue_batched(tables: Tables, run: RunState, task: int) -> None:

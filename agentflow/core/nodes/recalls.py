@@ -1,7 +1,7 @@
 """Decides which assigned work the leader asks back, so that a more urgent task starts next.
 
 A slot may hold a task that waits for admission, or a batch of which most has not begun. Only the worker knows, so a recall
-is a request: the worker reports what it has not started as `RETURNED`, and those tasks regain their places in the queue.
+is a request: the worker reports what it has not started as `RETURNED`, and those tasks get their tickets in the queue back.
 The plane names further work: that of a drained worker, and that whose priority has changed.
 
 Invariant: a recall changes no replicated state and stops no call, so it may be lost, late or repeated.
@@ -15,8 +15,9 @@ from functools import partial
 from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
+from agentflow.core.control.lanes import Lane
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import Lane, capacities_when_idle
+from agentflow.core.control.ready_queue import capacities_when_idle
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import AttemptId, NodeId
 
@@ -118,7 +119,7 @@ def _goes_first(plane: Plane, demand: Demand, lane: Lane, attempt: AttemptId, li
     if run.rules.takes_turns:
         return plane.tables.turns.yields_to(attempt, live, lane.priority)
     lead = lane.base_score - entry_score(run.priority(task), run.failures.get(task, 0))
-    younger_secs = lane.tasks[0].at - plane.tables.entered_at(run, task)
+    younger_secs = lane.tickets[0].at - plane.tables.entered_at(run, task)
     return lane.priority > run.priority(task) and lead > AGEING_PER_SECOND * younger_secs
 
 
@@ -131,4 +132,4 @@ def _may_gain(demand: Demand, lane: Lane, live: Live, *, is_admitted: bool) -> b
         return True
     # Work that was assigned although the task was waiting would be assigned again, and so on without end.
     options = live.run.option(live.task)
-    return bool(options.resources or options.cap) and live.assigned < lane.tasks[0].at
+    return bool(options.resources or options.cap) and live.assigned < lane.tickets[0].at

@@ -267,11 +267,11 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     found += [capped(snapshot, cap, "Tasks are waiting", {}) for cap in reached]
     eldest = plane.queue.eldest(without=[*used_up, *reached])
     is_reported = False
-    for waiting in held_back_tasks(plane):
-        finding = why_ready(snapshot, waiting.run, waiting.task, placed=False)
+    for ticket in held_back_tasks(plane):
+        finding = why_ready(snapshot, ticket.run, ticket.task, placed=False)
         if finding.cause == "reserved":
             found.append(finding)
-            is_reported |= eldest is not None and waiting.order == eldest.order
+            is_reported |= eldest is not None and ticket.number == eldest.number
     if eldest is None or is_reported:
         return found
     is_long = eldest.at < snapshot.now - LONG_WAIT_SECS

@@ -6,11 +6,12 @@ import math
 from typing import Any, Final
 
 from agentflow.core.control.demand import Demand
+from agentflow.core.control.heads import Head, score_key
+from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.limits.lapses import Asset
 from agentflow.core.control.limits.reservations import reservations_against
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import Head, Waiting, position_of
 from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
@@ -18,17 +19,17 @@ MAX_REPORTED: Final = 3
 """A diagnosis names at most this many reservations."""
 
 
-def held_back_tasks(plane: Plane) -> list[Waiting]:
+def held_back_tasks(plane: Plane) -> list[Ticket]:
     """Return the first task that waits for each of the reservations that lapse next."""
     lapses = plane.tables.lapses
     assets = [asset for asset in lapses.of if not lapses.has_lapsed(asset, plane.at)]
     assets.sort(key=lambda asset: (lapses.of[asset].begins, asset))
-    found: dict[int, Waiting] = {}
+    found: dict[int, Ticket] = {}
     for asset in assets[:MAX_REPORTED]:
         heads = [head for head in plane.queue.lane_heads() if _waits_for(plane, head, asset)]
         if heads:
-            first = min(heads, key=position_of).waiting
-            found[first.order] = first
+            first = min(heads, key=score_key).ticket
+            found[first.number] = first
     return list(found.values())
 
 
@@ -51,8 +52,8 @@ def reserved_lock_or_permit(
     if not against:
         return None
     asset, owner = against[0]
-    run = owner.waiting.run
-    name = run.ids[owner.waiting.task]
+    run = owner.ticket.run
+    name = run.ids[owner.ticket.task]
     what = f"the lock {asset.name!r}. It"
     if asset.kind == "permit":
         what = f"the rate limit of {asset.name}. Its next call"

@@ -9,11 +9,10 @@ from typing import Final
 
 from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.demand import demand_of
+from agentflow.core.control.heads import Head, first_by_priority, score_key
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import Head, position_of
 from agentflow.core.control.runs import RunState
-from agentflow.core.control.turns import first_by_priority
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 MAX_NAMED: Final = 3
@@ -51,7 +50,7 @@ def queued_task(plane: Plane, run: RunState, task: int) -> Head:
     return next(
         Head(each, demand, lane)
         for lane in plane.queue.lanes_of(demand)
-        for each in lane.waiting()
+        for each in lane.tickets_with_tasks()
         if each.run is run and each.task == task
     )
 
@@ -92,35 +91,37 @@ def _ahead_at_worker(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head], 
         return _ahead_among(snapshot, mine, preferred)
     ahead = _ahead_among(snapshot, mine, [each for each in rivals if not worker.prefers(each.demand.group)])
     why = f"in the group {worker.group!r}, which {worker.id} serves first whatever the priority"
-    ahead.counts.update((each.run.id, why) for head in preferred for each in head.lane.positions())
+    ahead.counts.update((each.run.id, why) for head in preferred for each in head.lane.single_tickets())
     return ahead
 
 
 def _ahead_among(snapshot: ClusterSnapshot, mine: Head, rivals: list[Head]) -> Ahead:
     ahead, priority = Ahead(), mine.lane.priority
     firsts = first_by_priority([mine, *rivals])
-    for rival in sorted(rivals, key=position_of):
+    for rival in sorted(rivals, key=score_key):
         _, demand, lane = rival
         if lane.priority > priority:
-            ahead.counts.update((each.run.id, HIGHER) for each in lane.positions())
-        elif lane.priority == priority or not rival.waiting.run.rules.takes_turns:
-            earlier = (each for each in lane.waiting() if _is_earlier(Head(each, demand, lane), mine))
+            ahead.counts.update((each.run.id, HIGHER) for each in lane.single_tickets())
+        elif lane.priority == priority or not rival.ticket.run.rules.takes_turns:
+            earlier = (
+                each for each in lane.tickets_with_tasks() if _is_earlier(Head(each, demand, lane), mine)
+            )
             ahead.counts.update((each.run.id, EARLIER) for each in earlier)
     turns = snapshot.plane.tables.turns.as_of(snapshot.plane.live, snapshot.now)
     for first in firsts.values():
-        takes_turns = first.lane.priority < priority and first.waiting.run.rules.takes_turns
+        takes_turns = first.lane.priority < priority and first.ticket.run.rules.takes_turns
         if takes_turns and turns.choose([first, firsts[priority]])[0] is first:
-            ahead.counts[first.waiting.run.id, TURN] += 1
+            ahead.counts[first.ticket.run.id, TURN] += 1
     if max(firsts) > priority:
         ahead.turn_in_s = max(0.0, turns.due_at(firsts[priority], firsts[max(firsts)]) - snapshot.now)
     return ahead
 
 
 def _is_earlier(other: Head, mine: Head) -> bool:
-    share_order = other.waiting.run is mine.waiting.run and other.lane.base_score == mine.lane.base_score
-    if share_order and other.place_in_run()[0] and mine.place_in_run()[0]:
-        return other.place_in_run() < mine.place_in_run()
-    return position_of(other) < position_of(mine)
+    share_order = other.ticket.run is mine.ticket.run and other.lane.base_score == mine.lane.base_score
+    if share_order and other.run_order_key()[0] and mine.run_order_key()[0]:
+        return other.run_order_key() < mine.run_order_key()
+    return score_key(other) < score_key(mine)
 
 
 def _assigned_ahead(

@@ -123,7 +123,7 @@ def _queued(plane: Plane) -> tuple[list[Wait], Counter[str]]:
         locks = demand.locks
         is_refused = locks in gate.held_up
         for key in (key for key in locks if is_refused or key in gate.wanted):
-            for each in islice(lane.waiting(), max(0, NAMED - counts[key])):
+            for each in islice(lane.tickets_with_tasks(), max(0, NAMED - counts[key])):
                 since = plane.tables.entered_at(each.run, each.task)
                 first.append(Wait(key, Holder("the queue", each.run.id, each.run.ids[each.task]), since))
             counts[key] += lane.size

@@ -670,7 +670,7 @@ def test_cancelling_a_waiting_run_leaves_the_others_in_their_order(bench, seed):
     bench.plane.apply(Batch(0.0, step=rng.choice([0.0, 2.0, -2.0])))
 
     def queued():
-        return [(each.run.id, each.task) for each, _, _ in bench.plane.queue.waiting()]
+        return [(each.run.id, each.task) for each, _ in bench.plane.queue.tickets()]
 
     for run in rng.sample(runs, len(runs)):
         others = [each for each in queued() if each[0] != run]

@@ -133,7 +133,7 @@ def test_a_task_that_is_given_back_stands_where_it_stood(bench):
         bench.report(given_back[name], Settlement.RETURNED)
     # It holds one now, and two is what it takes once its tasks are not brief.
     assert bench.names() == ["f"]
-    waiting = [entry.run.ids[entry.task] for entry, _, _ in bench.plane.queue.waiting()]
+    waiting = [ticket.run.ids[ticket.task] for ticket, _ in bench.plane.queue.tickets()]
     assert waiting == ["d", "c", "b", "a"]
 
 

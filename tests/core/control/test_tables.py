@@ -313,7 +313,7 @@ def test_a_cancelled_map_is_retried_queued_and_batched_in_ranges():
     run = plane.runs[send(SubmitRun("", "map", (), ((),) * size, (TaskOptions(),), stem="f", rules=RULES))]
     assert send(CancelRun(run.id)) == size
     assert send(RetryRun(run.id)) == [2 * size, size, [[0, size]]]
-    assert [len(lane.tasks) for lane in plane.queue.lanes()] == [len(run.reopened)] == [1]
+    assert [len(lane.tickets) for lane in plane.queue.lanes()] == [len(run.reopened)] == [1]
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True),)))
     while attempts := list(plane.live):
         report = Report.of("w", 1, [CompletedRange.of(attempts[0], *[[0] * len(attempts)] * 4)])
@@ -362,7 +362,7 @@ def test_a_batch_that_is_cut_short_keeps_its_ranges_unless_its_priorities_differ
         report(Completion(attempts[20], Settlement.COMPLETED, 0.0, 0.0))
         assert next(iter(plane.live.values())).task == task
     else:
-        assert [len(lane.tasks) for lane in plane.queue.lanes()] == [3]
+        assert [len(lane.tickets) for lane in plane.queue.lanes()] == [3]
 
 
 @pytest.mark.parametrize("is_restored", [False, True])

@@ -76,6 +76,15 @@ def test_a_short_urgent_map_is_not_interleaved_with_long_low_tasks(slots):
     assert max(starts(made.run(), "report")) < 2050
 
 
+def test_the_example_in_the_docstring_of_turns_starts_its_tasks_at_the_stated_times():
+    made = Load(slots=1)
+    made.submit(0, "backlog", LOW, 4, 100.0)
+    made.submit(150, "report", URGENT, 10, 10.0)
+    began = made.run()
+    assert starts(began, "backlog")[:3] == [0, 100, 290]
+    assert starts(began, "report") == [*range(200, 290, 10), 390]
+
+
 def test_a_task_that_never_ends_does_not_starve_its_priority():
     made = Load(slots=2)
     made.submit(0, "service", LOW, 1, HOUR)

@@ -141,7 +141,7 @@ def _start(tables: Tables, run: RunState, demand: Demand, workers: list[WorkerSt
     """Assign a run's first queued task with this demand. Return False if it has none, or no worker has room."""
     joined = sharing.slot_to_join(workers, demand, ())
     worker, slot = joined or (least_loaded(workers, demand), 0)
-    if worker is None or (waiting := tables.queue.take(run, demand)) is None:
+    if worker is None or (ticket := tables.queue.take(run, demand)) is None:
         return False
-    tables.assign(waiting, worker, slot)
+    tables.assign(ticket, worker, slot)
     return True

@@ -39,7 +39,7 @@ class Lapse(msgspec.Struct, array_like=True, kw_only=True):
     secs : float
         How long the lapse lasts after a task has taken the asset.
     held_back : int
-        The queue position of the oldest task that the reservation has held back.
+        The ticket number of the oldest task that the reservation has held back.
     owner : tuple or None
         The run and the task for which a resource was last reserved. It changes no decision.
     begins, ends : float
@@ -81,13 +81,13 @@ class Lapses:
         known.owner = lapse.owner
         known.begins = min(known.begins, at + known.delay)
 
-    def take(self, options: TaskOptions, position: int, worker: NodeId, at: float) -> None:
-        """Record that the task at a queue position was assigned, so that its assets are no longer idle."""
+    def take(self, options: TaskOptions, ticket_number: int, worker: NodeId, at: float) -> None:
+        """Record that the task with this ticket number was assigned, so that its assets are no longer idle."""
         for asset in filter(self.of.__contains__, _assets_of(options, worker)):
             lapse = self.of[asset]
             if self.has_lapsed(asset, at):
                 lapse.ends = min(lapse.ends, at + lapse.secs)
-            elif position == lapse.held_back:
+            elif ticket_number == lapse.held_back:
                 del self.of[asset]
             else:
                 # The delay only pauses. A stream of urgent tasks would otherwise put the lapse off for ever.

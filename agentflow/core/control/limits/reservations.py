@@ -14,8 +14,8 @@ from typing import NamedTuple
 
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
+from agentflow.core.control.heads import Head, score_key
 from agentflow.core.control.limits.lapses import Asset, Lapse
-from agentflow.core.control.ready_queue import Head, position_of
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
@@ -54,8 +54,8 @@ def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
 def schedule_lapses(tables: Tables, head: Head, reservations: Iterable[Reservation]) -> None:
     """Record that these reservations hold a task back."""
     for asset, owner in reservations:
-        secs = owner.waiting.run.rules.lapse_secs
-        tables.lapses.schedule(asset, Lapse(delay=secs, secs=secs, held_back=head.waiting.order), tables.at)
+        secs = owner.ticket.run.rules.lapse_secs
+        tables.lapses.schedule(asset, Lapse(delay=secs, secs=secs, held_back=head.ticket.number), tables.at)
 
 
 def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:
@@ -92,16 +92,16 @@ def _is_being_passed(tables: Tables, waiter: Head) -> bool:
 
 def _in_order(waiters: Iterable[Head]) -> list[Head]:
     # The order of the index's rows differs after a snapshot.
-    return sorted(waiters, key=position_of)
+    return sorted(waiters, key=score_key)
 
 
 def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
-    rules = waiter.waiting.run.rules
+    rules = waiter.ticket.run.rules
     if not rules.takes_turns:
         return False
     if waiter.lane.priority == head.lane.priority:
-        has_waited = waiter.waiting.at + rules.reserve_after_secs <= tables.at
-        return has_waited and position_of(waiter) < position_of(head)
+        has_waited = waiter.ticket.at + rules.reserve_after_secs <= tables.at
+        return has_waited and score_key(waiter) < score_key(head)
     if waiter.lane.priority < head.lane.priority:
         return tables.turns.due_at(waiter, head) < tables.at
     # Two tasks must not each reserve against the other.
@@ -114,7 +114,7 @@ def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     holders = _holders_of(tables, waiter.demand)
     if not holders or not tables.rates.is_open(waiter.demand.rate):
         return False
-    if not waiter.waiting.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
+    if not waiter.ticket.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
         return False  # only for replaying logs of disk format 8
     # More earlier tasks may follow such a holder, and the assets would be idle for all that time.
     return not any(_is_earlier(tables, tables.live[holder], waiter) for holder in holders)
@@ -142,6 +142,6 @@ def _is_earlier(tables: Tables, holder: Live, waiter: Head) -> bool:
     run, task = holder.run, holder.task
     if run.priority(task) != waiter.lane.priority:
         return False
-    if run is waiter.waiting.run and run.place(task):
-        return (run.place(task), task) < waiter.place_in_run()
-    return (tables.entered_at(run, task), -run.rank(task), holder.order) < waiter.waiting.place()
+    if run is waiter.ticket.run and run.ordinal(task):
+        return (run.ordinal(task), task) < waiter.run_order_key()
+    return (tables.entered_at(run, task), -run.rank(task), holder.ticket_number) < waiter.ticket.sort_key()

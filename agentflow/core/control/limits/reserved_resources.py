@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from agentflow.core.control.demand import Demand
+from agentflow.core.control.heads import Head
 from agentflow.core.control.limits.lapses import Asset, Lapse
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.ready_queue import Head
 from agentflow.core.control.tables import Tables
 from agentflow.ids import NodeId
 
@@ -40,8 +40,8 @@ class ReservedResources:
 
     def candidates(self, head: Head) -> list[WorkerState]:
         """Return the workers on which a task may reserve its resources, if it has waited long enough."""
-        waiting, demand, _ = head
-        if not demand.resources or self._tables.at < waiting.at + waiting.run.rules.reserve_after_secs:
+        ticket, demand, _ = head
+        if not demand.resources or self._tables.at < ticket.at + ticket.run.rules.reserve_after_secs:
             return []
         return self.available(demand)
 
@@ -74,22 +74,22 @@ class ReservedResources:
 
     def schedule_lapse(self, worker: WorkerState, held_back: Head) -> None:
         """Record that the reservation on a worker holds a task back."""
-        waiting = self._owners[worker.id].waiting
+        ticket = self._owners[worker.id].ticket
         delay = self._delay(worker)
-        owner = waiting.run.id, waiting.task
+        owner = ticket.run.id, ticket.task
         for name in self._names[worker.id]:
             lapse = Lapse(
-                delay=delay, secs=waiting.run.rules.lapse_secs, held_back=held_back.waiting.order, owner=owner
+                delay=delay, secs=ticket.run.rules.lapse_secs, held_back=held_back.ticket.number, owner=owner
             )
             self._tables.lapses.schedule(Asset("resource", name, worker.id), lapse, self._tables.at)
 
     def _delay(self, worker: WorkerState) -> float:
         """Return how long the reservation on a worker may keep resources idle."""
-        waiting = self._owners[worker.id].waiting
+        ticket = self._owners[worker.id].ticket
         running = [live for live in self._tables.live.singles.values() if live.worker is worker]
         holders = [live for live in running if self.is_reserved(worker, live.run.option(live.task).resources)]
-        waited = min((live.assigned - waiting.at for live in holders), default=0.0)
-        return max(waiting.run.rules.lapse_secs, waited)
+        waited = min((live.assigned - ticket.at for live in holders), default=0.0)
+        return max(ticket.run.rules.lapse_secs, waited)
 
 
 def _free_share(worker: WorkerState, demand: Demand) -> float:

@@ -67,7 +67,7 @@ class IdleClock:
             self.longest[kinds] = max(self.longest.get(kinds, 0.0), plane.at - since)
         taken = {each for start in assigned for each in self.needs(start.run.option(start.task))}
         [worker], waiting = plane.workers.values(), {}
-        for entry, _, _ in plane.queue.waiting():
+        for entry, _ in plane.queue.tickets():
             demand = demand_of(entry.run.option(entry.task))
             if worker.open_slots and worker.has_room(demand) and plane.admitted([demand]):
                 needs = self.needs(demand)
