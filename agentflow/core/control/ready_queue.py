@@ -252,9 +252,8 @@ class ReadyQueue:
         ticket, demand, lane = served
         # Tasks with a rate limit or a cap may be the oldest for hours, and would cut every batch to one task.
         classes = [each for each in self._classes if not (each.rate or each.cap) and worker.meets(each)]
-        if worker.prefers(
-            demand.group
-        ):  # it serves its group before tasks without one, whatever their scores
+        # A worker serves its group before tasks without one, whatever their scores.
+        if worker.prefers(demand.group):
             classes = [each for each in classes if each.group is not None]
         turns_decide_priority = ticket.run.rules.takes_turns
         rival_scores = [
