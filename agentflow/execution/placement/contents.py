@@ -1,18 +1,37 @@
-"""Finds what the calls of a function are made of, by pickling them: their code, their size, and what must not be copied."""
+"""Finds what the calls of a function contain: their code, their size, and the objects that must not be copied.
+
+*Code* means functions and classes. Code is *sent by value* if another process cannot import it, as when a notebook defines
+it. A *sentinel* is a bare `object()`. The result of the search is a `CallContents`.
+
+The search is done by pickling, because only the pickler knows what a pickle will contain: any class may define
+`__reduce__`. For each object other than built-in data, the pickler calls a *reducer*, `reducer(obj, usual)`. Ours record
+the object. They then return `usual(obj)`, so that the pickler goes on to the object's parts, or a replacement without parts.
+
+    >>> import io
+    >>> met = []
+    >>> def record(obj, usual):
+    ...     met.append(obj)
+    ...     return usual(obj)
+    >>> pickler_with(record, io.BytesIO(), None).dump({"rows": [1, 2], "options": {"key": len}})
+    >>> met
+    [<built-in function len>]
+
+There are two searches, both on the submitting thread:
+
+1. `placer` calls `CallContents.add_calls`, which searches the arguments. That pickle is measured and discarded.
+2. `snapshot` pickles the functions with their variables, and uses `reduce_variable` as its reducer. That pickle is kept.
+"""
 
 from __future__ import annotations
 
 import functools
 import itertools
 import math
-import sys
 from collections import Counter
 from collections.abc import Callable, Sequence
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow._util.live_handles import LiveHandle
-from agentflow._util.text import a_kind
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import arguments_of
@@ -20,41 +39,36 @@ from agentflow.core.values.small_data import object_cells
 from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.engines.dask_tasks import DaskData, DaskNode
-from agentflow.execution.engines.future_arguments import FutureArgument, future_types
+from agentflow.execution.placement.uncopyable import CopyCheck, culprit_in_code
 from agentflow.execution.submission.arguments import Wrapper, shared_part, unwrapped
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.introspection.attributes import lost_attributes, own_attributes
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.reach import Links, reach
-from agentflow.objects.arrays import is_file
-from agentflow.objects.copying import IMMUTABLE, is_pickled_by_library, parts_of, reduces_as
-from agentflow.objects.sizes import UNKNOWN_BYTES, is_pandas, size_bytes
+from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.sizes import is_pandas, size_bytes
 from agentflow.serialization.memo_tokens import follow_memo
-from agentflow.serialization.pickling import dumps, is_found_by_name, pickler_with, unpack
+from agentflow.serialization.pickling import is_found_by_name, pickler_with
 from agentflow.serialization.sent_classes import definition_of, regard_as_copy
 
 _CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, type)
+_CODE_OR_MODULE: Final = (*_CODE, BuiltinFunctionType, ModuleType)
+_FUNCTION_OR_SENTINEL: Final = (FunctionType, object)
 
 _DATA_LIBRARIES: Final = frozenset(
     {"PIL", "numpy", "pandas", "polars", "pyarrow", "scipy", "torch", "xarray"}
 )
-"""Their arguments are not searched for code, which would take as long as sending them."""
-
-_LOCAL_MODULES: Final = ("duckdb", "_duckdb", "multiprocessing", "concurrent.futures.process")
-"""They use a connection of this process, or find the program's functions and variables by name."""
+"""Their objects are not searched for code, which would take as long as sending them."""
 
 _FRAME_BYTES: Final = 30_000
 """Pickling even an empty DataFrame takes as long as this many bytes do."""
 
-_LARGE_BYTES: Final = 2 * UNKNOWN_BYTES
+_CELL_BYTES: Final = 8
+"""The size of a number, or of a reference, in a DataFrame."""
 
-_SLOTS: Final = ("__dict__", "__weakref__", "__annotate_func__")
+_ADDED_BY_PYTHON: Final = ("__dict__", "__weakref__", "__annotate_func__")
+"""The attributes that Python creates for each class, and that a copy must not take from the original."""
 
-_REPLACED_WHOLE: Final = (FunctionType, object)
-
-_LEFT_OUT: Final = (tuple, ())
-"""The reduction of an object whose parts need not be searched."""
+_SKIP_PARTS: Final = (tuple, ())
+"""A reducer returns this to have an object pickled as `tuple()`, so that the pickler never reaches the object's parts."""
 
 
 def is_sent_by_value(code: Any) -> bool:
@@ -64,71 +78,58 @@ def is_sent_by_value(code: Any) -> bool:
     return isinstance(code, _CODE) and not is_found_by_name(code)
 
 
-def large_variables(objects: Sequence[Any]) -> list[Any]:
-    """Return the large data that the pickle of some objects will contain, the largest first."""
-
-    def links_of(value: Any) -> Links:
-        is_copied = type(value) is FunctionType and is_sent_by_value(value)
-        return Links({"closure", "default", "global"} if is_copied else {"function", "argument", "owner"})
-
-    # An instance of the user's class would bring along the variables of its methods.
-    data = [value for value in reach(objects, links_of) if not is_local(type(value).__module__)]
-    large = [value for value in data if size_bytes(value) >= _LARGE_BYTES]
-    return sorted(large, key=size_bytes, reverse=True)
-
-
 class CallContents:
-    """The parts of some calls. The submitting thread owns it.
+    """What the searches have found in the calls of one function. The submitting thread owns it.
 
     Parameters
     ----------
     is_strict : bool
-        Whether to raise for an argument that cannot be pickled, and for any object that only works in this process.
+        Whether the searches raise for an argument that cannot be pickled, and for any object whose copy would not work.
 
-    Attributes
-    ----------
-    callees : dict
-        The functions and callable objects below any wrappers, by `id`.
-    passed : dict
-        The code and the sentinels in the arguments that another process cannot import, by `id`.
-    code : dict
-        All functions and classes that were met, by `id`.
-    has_nested_code : bool
-        Whether a function or a sentinel is inside an argument, instead of being one.
-    modules : set of str
-        The modules that a process imports to read the calls.
-    namespaces : set of type
-        The classes that `visit` turns into new ones, so that a thread does not share them with the program.
-    argument_bytes : int
-        An estimate of the size of the arguments.
-    has_objects : bool
-        Whether `visit` has met more than code and built-in data.
-    incomplete : str
-        Describes an object whose copy lacks an attribute, if there is one.
+    Examples
+    --------
+    >>> __name__ = "__main__"  # as in a notebook
+    >>> def score(options): ...
+    >>> def weight(row): ...
+    >>> contents = CallContents(is_strict=True)
+    >>> contents.add_calls([Call(score, ({"weight": weight},))])
+    >>> list(contents.callees.values()) == [score], list(contents.passed.values()) == [weight]
+    (True, True)
+    >>> contents.has_nested_code
+    True
     """
 
     def __init__(self, *, is_strict: bool) -> None:
+        self.is_strict = is_strict
         self.callees: dict[int, Any] = {}
+        """The called functions that are sent by value, and the called objects, without their wrappers, by `id`."""
         self.passed: dict[int, Any] = {}
-        self.code: dict[int, Any] = {}
+        """The sentinels in the arguments, and the code in them that is sent by value, by `id`."""
+        self.has_nested_code = False
+        """Whether a function or a sentinel is inside an argument, as in `f([weight])`, unlike `f(weight)`."""
         self.argument_bytes = 0
-        self.incomplete = ""
-        self.has_objects = self.has_nested_code = False
+        """An estimate of the size of all arguments."""
         self.modules: set[str] = set()
+        """The modules that a process imports to read the calls."""
+        self.code: dict[int, Any] = {}
+        """All functions, classes and modules that either search has met, by `id`."""
+        self.has_objects = False
+        """Whether the second search has met more than code and built-in data. Unpickling such an object may fail."""
         self.namespaces: set[type] = set()
-        self._is_strict = is_strict
+        """The classes that only hold settings; see `sharing.namespaces_in`. Set it before the second search."""
+        self._copy_check = CopyCheck(is_strict=is_strict)
         self._uses: Counter[int] = Counter()
-        """How many calls have an object as their function or as an argument, by `id`."""
-        # A longer-lived cache would keep the user's classes alive.
-        self._is_local_type: Callable[[type], bool] = functools.cache(_is_local_type)
-        self._pickles_itself: Callable[[type], bool] = functools.cache(_pickles_itself)
-        self._whole_shapes: set[tuple[object, ...]] = set()
-        """The classes, each with the names of some attributes, whose instances have been examined."""
+        """How many calls have a callable as their function or as an argument, by `id`."""
 
     @property
     def objects(self) -> list[Any]:
-        """What a snapshot has to contain."""
+        """The callees and the passed objects, which a snapshot has to contain."""
         return list((self.callees | self.passed).values())
+
+    @property
+    def incomplete(self) -> str:
+        """Describes an object whose copy lacks an attribute, or is ""."""
+        return self._copy_check.incomplete
 
     def used_once(self) -> list[Any]:
         """Return the functions and callable objects that each belong to one call, if there are several."""
@@ -136,132 +137,134 @@ class CallContents:
         return found if len(found) > 1 else []
 
     def add_calls(self, calls: Sequence[Call]) -> None:
-        """Find the functions of some calls, and search their arguments."""
+        """Record the functions of some calls, and search their arguments."""
         has_several_calls = len(calls) > 1
-        columns = calls.columns if type(calls) is CallColumns else []
-        calls = [calls.shared] if type(calls) is CallColumns else calls
-        bound = list(map(self._add_callee, {id(call.fn): call.fn for call in calls}.values()))
-        arguments = list(itertools.chain(*bound, arguments_of(calls), *columns))
-        pickler = pickler_with(self._search, self, self.write)
-        try:
-            pickler.dump([value for value in arguments if type(value) in _REPLACED_WHOLE])
-            self.has_nested_code = False
-            pickler.clear_memo()
-            pickler.dump([value for value in arguments if type(value) not in _REPLACED_WHOLE])
-        except Exception:  # otherwise only the call that has this argument fails, when it is sent
-            if self._is_strict:
-                raise
+        columns: Sequence[Sequence[Any]] = ()
+        if (
+            type(calls) is CallColumns
+        ):  # a map: one call with what all have in common, and the columns of items
+            columns = calls.columns
+            calls = [calls.shared]
+        functions = {id(call.fn): call.fn for call in calls}
+        bound = [self._add_function(fn) for fn in functions.values()]
+        _search_arguments(self, list(itertools.chain(*bound, arguments_of(calls), *columns)))
         if has_several_calls and len(self.objects) > 1:
-            parts = [*(unwrapped(call.fn) for call in calls), *arguments_of(calls)]
-            if columns:  # all calls of a map have its other parts
-                parts = [*parts, *parts, *itertools.chain(*columns)]
-            self._uses.update(map(id, filter(callable, parts)))
+            self._uses.update(_count_uses(calls, columns))
 
-    def write(self, data: Any) -> None:
-        """Count a part of the pickled arguments."""
-        self.argument_bytes += memoryview(data).nbytes
+    def add_part(self, obj: Any) -> bool:
+        """Record an object that a search has met. Return whether its copy would work; if strict, raise if not."""
+        if isinstance(obj, _CODE_OR_MODULE):
+            self.code[id(obj)] = obj
+            culprit = culprit_in_code(obj)
+        else:
+            culprit = self._copy_check.culprit_in_object(obj)
+        if culprit and self.is_strict:
+            raise Unpicklable(f"{culprit} works only in this process", culprit=culprit)
+        return not culprit
 
-    def visit(self, obj: Any, usual: Callable[[Any], Any]) -> Any:
-        """Note a part of the functions while they are pickled, and return its usual reduction."""
-        if type(obj) is type and obj in self.namespaces:
-            settings = {name: value for name, value in vars(obj).items() if name not in _SLOTS}
-            return _copy_of_namespace, (obj.__name__, settings, definition_of(obj))
-        if type(obj) is MEMOIZED and is_sent_by_value(obj):
-            follow_memo(obj)
-        self._note(obj)
-        self.has_objects |= not isinstance(obj, _CODE) and type(obj).__module__ != "builtins"
-        return usual(obj)
-
-    def _add_callee(self, fn: Any) -> list[Any]:
-        """Note what a call's function wraps, and return the arguments that are bound to it."""
+    def _add_function(self, fn: Any) -> list[Any]:
+        """Record the callee inside a call's function. Return the other parts, which are searched like arguments."""
         if isinstance(fn, Wrapper):
             self.modules.add(type(fn).__module__)
-            return self._add_callee(fn.fn)
+            return self._add_function(fn.fn)
         if type(fn) is functools.partial:
-            return [*fn.args, *fn.keywords.values(), *self._add_callee(fn.func)]
-        is_built_in = type(fn) is BuiltinFunctionType and isinstance(fn.__self__, ModuleType)
-        is_object = not (isinstance(fn, _CODE) or is_built_in) and shared_part(fn) is not None
-        if not (is_object or is_sent_by_value(fn)):
-            return [fn]
-        self.callees[id(fn)] = fn
-        return []
+            return [*fn.args, *fn.keywords.values(), *self._add_function(fn.func)]
+        if is_sent_by_value(fn) or _is_called_object(fn):
+            self.callees[id(fn)] = fn
+            return []
+        return [fn]  # such as `math.sqrt`, which is imported, or `frame.describe`, which is data
 
-    def _search(self, obj: Any, usual: Callable[[Any], Any]) -> Any:
-        """Reduce a part of the arguments, for a pickle that is never read."""
-        kind = type(obj)
-        if obj is tuple:  # that of `_LEFT_OUT`
-            return NotImplemented
-        if self._note(obj) or kind in (TaskHandle, MapHandle):
-            return _LEFT_OUT
-        self.modules.add(str(obj.__module__ if isinstance(obj, _CODE) else kind.__module__))
-        if kind is object or is_sent_by_value(obj):
-            self.passed[id(obj)] = obj
-            self.has_nested_code |= not isinstance(obj, type)
-        elif is_pandas(obj):
-            self.argument_bytes += _FRAME_BYTES + 8 * math.prod(obj.shape)
-            return tuple, (object_cells(obj),)
-        elif kind.__name__ == "ndarray" and obj.dtype.hasobject:
-            return usual(obj)
-        elif library_of(kind) in _DATA_LIBRARIES and not callable(obj):
-            self.argument_bytes += getattr(obj, "nbytes", None) or size_bytes(obj)
-        elif kind not in IMMUTABLE:
-            return usual(obj)
-        return _LEFT_OUT
 
-    def _note(self, obj: Any) -> bool:
-        """Collect code, and return whether an object only works in this process."""
-        kind = type(obj)
-        culprit = ""
-        if isinstance(obj, (*_CODE, ModuleType, BuiltinFunctionType)):
-            self.code[id(obj)] = obj
-            module = obj.__name__ if isinstance(obj, ModuleType) else str(obj.__module__)
-            culprit = module if module.startswith(_LOCAL_MODULES) else ""
-        elif self._is_local_type(kind) or _is_outside_memory(obj):
-            culprit = a_kind(obj)
-        elif lost := self._lost_attribute(obj):
-            self.incomplete = f"{a_kind(obj)}, whose pickle lacks its attribute `{lost}`"
-            culprit = f"{self.incomplete}," if self._is_strict else ""
-        if culprit and self._is_strict:
-            raise Unpicklable(f"{culprit} works only in this process", culprit=culprit)
-        return bool(culprit)
+def _is_called_object(fn: Any) -> bool:
+    """Return whether a callable is an object whose state all calls share, such as `model` or `model.predict`."""
+    is_built_in_function = type(fn) is BuiltinFunctionType and isinstance(fn.__self__, ModuleType)
+    is_code = isinstance(fn, _CODE) or is_built_in_function
+    return not is_code and shared_part(fn) is not None
 
-    def _lost_attribute(self, obj: Any) -> str:
-        """Name an attribute that the copy of an object would lack, or return "". One object stands for all like it."""
-        if not self._pickles_itself(type(obj)):
-            return ""
-        if not (self._is_strict or is_pickled_by_library(type(obj))):
-            return ""  # the user has written the class for processes, and has asked for them
-        shape = (type(obj), *own_attributes(obj))
-        if shape in self._whole_shapes or not lost_attributes(obj, ()):
-            return ""
-        self._whole_shapes.add(shape)
-        match parts_of(obj):
-            case (_, _, dict(state), *_) if not lost_attributes(obj, state):
-                return ""
-        # Its constructor or its `__setstate__` may make them again.
-        return next(iter(lost_attributes(obj, own_attributes(unpack(dumps(obj))))), "")
+
+def _count_uses(calls: Sequence[Call], columns: Sequence[Sequence[Any]]) -> Counter[int]:
+    """Count the calls that have each callable, by `id`. Only the difference between one and several matters."""
+    parts = [*(unwrapped(call.fn) for call in calls), *arguments_of(calls)]
+    if columns:
+        parts *= 2  # the one call of a map stands for several
+        parts += itertools.chain(*columns)
+    return Counter(map(id, filter(callable, parts)))
+
+
+# --- The first search: arguments --------------------------------------------------------------------------------
+
+
+class _ByteCounter:
+    """A file that counts what a pickler writes, and discards it."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+
+    def write(self, data: Any) -> None:
+        self.size_bytes += memoryview(data).nbytes
+
+
+def _search_arguments(contents: CallContents, arguments: list[Any]) -> None:
+    """Pickle some arguments, and record their parts and their size in `contents`."""
+    counter = _ByteCounter()
+    reducer = functools.partial(_reduce_argument, contents)
+    pickler = pickler_with(reducer, counter, buffer_callback=counter.write)
+    try:
+        # A reducer cannot tell how deep an object is. So the functions and sentinels that are arguments themselves are
+        # pickled first, and any that it meets after them is nested.
+        pickler.dump([value for value in arguments if type(value) in _FUNCTION_OR_SENTINEL])
+        contents.has_nested_code = False
+        pickler.clear_memo()  # otherwise it would skip the second `weight` in `f(weight, [weight])`
+        pickler.dump([value for value in arguments if type(value) not in _FUNCTION_OR_SENTINEL])
+    except Exception:
+        if contents.is_strict:
+            raise
+        # Only the call that has this argument fails, when it is sent.
+    contents.argument_bytes += counter.size_bytes
+
+
+def _reduce_argument(contents: CallContents, obj: Any, usual: Callable[[Any], Any]) -> Any:
+    """Record a part of the arguments, and tell the pickler whether to search inside it."""
+    if obj is tuple:  # it comes from `_SKIP_PARTS`, so reducing it to that again would never end
+        return NotImplemented
+    kind = type(obj)
+    is_copyable = contents.add_part(obj)
+    if not is_copyable or kind in (TaskHandle, MapHandle):  # the call gets a result instead of a handle
+        return _SKIP_PARTS
+    contents.modules.add(str(obj.__module__ if isinstance(obj, _CODE) else kind.__module__))
+    if kind is object or is_sent_by_value(obj):
+        contents.passed[id(obj)] = obj
+        contents.has_nested_code |= not isinstance(obj, type)
+        return _SKIP_PARTS  # the second search finds its variables
+    if is_pandas(obj):
+        contents.argument_bytes += _FRAME_BYTES + _CELL_BYTES * math.prod(obj.shape)
+        return tuple, (object_cells(obj),)  # only the columns of Python objects can contain code
+    if kind.__name__ == "ndarray" and obj.dtype.hasobject:
+        return usual(obj)
+    if library_of(kind) in _DATA_LIBRARIES and not callable(obj):
+        contents.argument_bytes += getattr(obj, "nbytes", None) or size_bytes(obj)
+        return _SKIP_PARTS
+    return _SKIP_PARTS if kind in IMMUTABLE else usual(obj)
+
+
+# --- The second search: the functions and their variables -------------------------------------------------------
+
+
+def reduce_variable(contents: CallContents, obj: Any, usual: Callable[[Any], Any]) -> Any:
+    """Record a part of a snapshot in `contents`, and return its reduction. This pickle is loaded, so it skips nothing."""
+    if type(obj) is type and obj in contents.namespaces:
+        # A thread that unpickles a class normally gets the program's own, and would see later changes to the settings.
+        settings = {name: value for name, value in vars(obj).items() if name not in _ADDED_BY_PYTHON}
+        return _copy_of_namespace, (obj.__name__, settings, definition_of(obj))
+    if type(obj) is MEMOIZED and is_sent_by_value(obj):
+        follow_memo(obj)  # so that the program's `cache_clear()` also reaches the copies
+    contents.add_part(obj)
+    if not isinstance(obj, _CODE) and type(obj).__module__ != "builtins":
+        contents.has_objects = True
+    return usual(obj)
 
 
 def _copy_of_namespace(name: str, settings: dict[str, Any], definition: str) -> type:
     copy = type(name, (), settings)
     regard_as_copy(copy, definition)
     return copy
-
-
-def _is_local_type(kind: type) -> bool:
-    """Return whether the copy of an instance would not do what it does. A finalizer shows that it owns something."""
-    if issubclass(kind, (LiveHandle, DaskData, DaskNode, FutureArgument, *future_types())):
-        return True
-    return hasattr(kind, "__del__") or library_of(kind) == "asyncio" or kind.__module__ == "matplotlib.figure"
-
-
-def _pickles_itself(kind: type) -> bool:
-    """Return whether a class decides which attributes its instances keep. Exceptions have a mechanism of their own."""
-    return bool(kind.__dictoffset__) and not (reduces_as(kind, object) or issubclass(kind, BaseException))
-
-
-def _is_outside_memory(obj: Any) -> bool:
-    """Return whether an object is an array in a mapped file, or on a GPU."""
-    if issubclass(type(obj), getattr(sys.modules.get("numpy"), "ndarray", ())):
-        return is_file(obj)
-    return issubclass(type(obj), getattr(sys.modules.get("torch"), "Tensor", ())) and not obj.is_cpu
