@@ -1,6 +1,15 @@
-"""Reads the code of a function for the state that is not among its own variables: that of classes and of imported modules.
+"""Finds the state that calls use beyond their function's own variables: that of classes and of imported modules.
 
-Modules are imported, so a thread shares them with the program, and a process has its own.
+Under `executor="auto"`, each thread and each process has a copy of the function's globals. That copy leaves out two things:
+
+- Classes. A process has its own copy of a notebook's class, but a thread normally uses the program's class. It would see
+  the program's class attributes, and through the methods the program's globals.
+- Modules. A thread shares them with the program, and a process imports its own.
+
+A call must give the same answer on both, so `placer` asks what the calls use of either, on the submitting thread. The
+answers come from reading bytecode, in which a `Use` is one mention of a variable with the attributes after it: in
+`helpers.log.append(x)`, its name is "helpers" and its path is `("log", "append")`. Code is *sent by value* if a process
+cannot import it, and `is_local` if it is the user's own and not installed.
 """
 
 from __future__ import annotations
@@ -10,147 +19,289 @@ import inspect
 import logging
 from collections.abc import Iterator, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.submission.definitions import functions_in, uses_in
-from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name, members_along
 from agentflow.objects.sizes import is_pandas
 
-_PLAIN_MODULES: Final = ("abc", "builtins", "enum", "typing")
+_MODULES_WITHOUT_REGISTRY: Final = ("abc", "builtins", "enum", "typing")
 """Their metaclasses and base classes keep no registry of classes by name."""
 
 _PICKLERS: Final = ("joblib.dump", "pickle.dump", "pickle.dumps", "torch.save")
 
 
 class SharedState:
-    """What some functions and classes use. The submitting thread owns it."""
+    """Answers questions about the functions and classes of some calls. The submitting thread owns it.
+
+    An answer that describes something is a phrase for `run.explain()`. It is "" if there is nothing of the kind.
+
+    Examples
+    --------
+    >>> __name__ = "__main__"  # as in a notebook
+    >>> class Client:
+    ...     pause = 0.5
+    >>> SharedState([Client]).of_classes()
+    '`pause` of the class Client'
+    """
 
     def __init__(self, code: Sequence[Any]) -> None:
-        self._code = [
+        self._users_code = [
             obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
-        self._copied = list(filter(is_sent_by_value, self._code))
-        self._copied_classes = [obj for obj in self._copied if isinstance(obj, type)]
+        sent_by_value = list(filter(is_sent_by_value, self._users_code))
+        self._sent_classes = [obj for obj in sent_by_value if isinstance(obj, type)]
+        self._sent_functions = [obj for obj in sent_by_value if type(obj) is FunctionType]
         functions = functions_in(code)
         self._uses = list(uses_in(functions))
-        self._names = {name for fn in functions for name in reading_of(fn.__code__).names}
+        """Each use of a variable: the function, the `Use`, and the variable's value."""
+        self._mentioned_names = {name for fn in functions for name in reading_of(fn.__code__).names}
+
+    # --- Classes --------------------------------------------------------------------------------------------
 
     def of_classes(self) -> str:
-        """Describe a variable or a data attribute of a class that the calls may use, or return ""."""
-        for cls in self._copied_classes:
-            if names := [*self._attributes_of(cls), *_variables_of(cls)]:
+        """Describe a class attribute, or a global of a method, that the calls may read.
+
+        If there is one, each thread needs its own copies of the classes.
+        """
+        for cls in self._sent_classes:
+            names = [*self._attributes_read(cls), *_variables_of_methods(cls)]
+            if names:
                 return f"`{names[0]}` of the class {cls.__name__}"
         return ""
 
-    def beyond_copies(self, class_state: str) -> str:
-        """Describe something of the program of which a thread cannot have a copy, or return "".
+    def _attributes_read(self, cls: type) -> Iterator[str]:
+        """Yield the data attributes of a class that the calls may read.
 
-        `class_state` is the result of `of_classes`. If there is any, a thread needs copies of the classes.
+        Copies of classes slow down every call, so the attributes that are not the program's state are left out::
+
+            class Color(enum.Enum):
+                RED = 1             # no: it cannot change
+
+            @dataclass
+            class Point:
+                x: int = 0          # no: each instance has its own, unless the code says `Point.x`
+
+            class Shape(abc.ABC):
+                sides = 3           # only if the code mentions `sides`: a base adds attributes too, here `_abc_impl`
+
+            class Client:
+                pause = 0.5         # yes: without a base class, every attribute is the user's
         """
-        if class_state and not all(map(_can_be_defined_again, self._copied_classes)):
+        if issubclass(cls, enum.Enum):
+            return
+        read_on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
+        fields = getattr(cls, "__dataclass_fields__", ())
+        has_base = cls.__bases__ != (object,)
+        for name, value in vars(cls).items():
+            is_users = not has_base or name in self._mentioned_names
+            may_be_read = name in read_on_class or (is_users and name not in fields)
+            if may_be_read and not _is_special(name) and _is_data(value):
+                yield name
+
+    def beyond_copies(self, class_state: str) -> str:
+        """Describe something of which a thread cannot have a copy, so that the calls need processes.
+
+        `class_state` is the result of `of_classes`. There are two cases. Copying a class may change the program::
+
+            class Reader(plugins.Plugin):  # `Plugin.__init_subclass__` would register the copy as "Reader"
+                encoding = "utf-8"
+
+        And `pickle` refuses a thread's copy of a function or a class, because `__main__` has another under that name::
+
+            def train(rows):
+                pickle.dumps(Model(rows, key=by_date))  # `by_date` is a function of the notebook
+        """
+        copies_classes = bool(class_state)
+        if copies_classes and not all(map(_can_be_defined_again, self._sent_classes)):
             return class_state
-        # Pickle refuses a function or a class that is not the one which its module has under that name.
-        if class_state or sum(type(code) is FunctionType for code in self._copied) > 1:
+        copies_helpers = len(self._sent_functions) > 1  # one is the called function itself
+        if copies_classes or copies_helpers:
             for _, use, value in self._uses:
-                if type(value) is ModuleType and f"{value.__name__}.{'.'.join(use.path or ())}" in _PICKLERS:
+                if _is_pickler(use, value):
                     return f"the code that {value.__name__} saves"
         return ""
 
-    def _attributes_of(self, cls: type) -> Iterator[str]:
-        """Yield the data attributes of a class that the calls may read."""
-        if issubclass(cls, enum.Enum):
-            return
-        on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
-        # Every instance has its own value of a field, and a library's base class adds attributes for itself.
-        fields = getattr(cls, "__dataclass_fields__", ())
-        is_plain = cls.__bases__ == (object,)
-        for name, value in vars(cls).items():
-            may_be_read = name in on_class or (name not in fields and (is_plain or name in self._names))
-            if may_be_read and not name.endswith("__") and _is_data(value):
-                yield name
+    # --- Modules --------------------------------------------------------------------------------------------
 
     def of_modules(self) -> list[tuple[str, str]]:
-        """List what the calls use of the user's imported modules, as the names of a module and of its variable."""
-        found = [
-            (code.__module__, code.__qualname__.partition(".")[0])
-            for code in self._code
-            if not is_sent_by_value(code)
-        ]
+        """List what the calls use of the user's imported modules, as the names of a module and of its variable.
+
+        `loading` checks that a new process has the same values. After `from helpers import clean`, the code
+        `clean(helpers.RATE)` gives `("helpers", "clean")` and `("helpers", "RATE")`.
+        """
+        found = []
+        for code in self._users_code:
+            if not is_sent_by_value(code):
+                outermost_name = code.__qualname__.partition(".")[0]  # for a method, its class
+                found.append((code.__module__, outermost_name))
         for _, use, value in self._uses:
-            members = zip(members_along(value, use.path or ()), use.path or (), strict=False)
-            found += [(module.__name__, name) for (module, _), name in members if is_local(module.__name__)]
+            path = use.path or ()
+            for (module, _member), name in zip(members_along(value, path), path, strict=False):
+                if is_local(module.__name__):
+                    found.append((module.__name__, name))
         return list(dict.fromkeys(found))
 
     def imports(self) -> list[str]:
-        """List the modules that the functions import themselves, if the program has them too."""
-        return [
-            imported_name(use, fn)
-            for fn, use, value in self._uses
-            if use.path is None and value is not ABSENT
-        ]
+        """List the modules of the `import` statements inside the functions, if the program has imported them too."""
+        found = []
+        for fn, use, module in self._uses:
+            is_import_statement = use.path is None
+            if is_import_statement and module is not ABSENT:
+                found.append(imported_name(use, fn))
+        return found
 
     def log_in_module(self) -> str:
-        """Name a container or a counter of an imported module that the calls only write, or return ""."""
-        writes: list[str] = []
-        reads = set()
-        for fn, use, variable in self._uses:
-            members = members_along(variable, use.path or ())
-            path = use.path or ()
-            name, value = (path[len(members) - 1], members[-1][1]) if members else (use.name, variable)
-            is_write = use.is_store or not WRITES.isdisjoint(path[len(members) :][:1])
-            is_array_store = use.is_store and _is_array(value)
-            if not (is_array_store or (is_write and isinstance(value, (*CONTAINERS, int, float)))):
-                reads.add(name)
-            elif members or not is_sent_by_value(fn):
-                writes.append(name)
-        return next((name for name in writes if name not in reads), "")
+        """Name a *log*: a container, a counter or an array of an imported module that the calls write but never read.
+
+        Only the program can be its reader, and writes in a process would not reach it. So the calls stay on threads::
+
+            # In the module `helpers`:
+            seen.append(x)              # a log
+            count += 1                  # a log
+            grid[x] = 1                 # a log
+            if x not in memo:           # no log: the calls read it, and each process can fill its own
+                memo[x] = f(x)
+
+            # In a notebook:
+            helpers.seen.append(x)      # a log
+            rows.append(x)              # no log: threads have copies of a notebook's globals too
+        """
+        written = []
+        read = set()
+        for fn, use, value in self._uses:
+            access = _access_of(use, value)
+            is_in_imported_module = access.is_through_module or not is_sent_by_value(fn)
+            if not access.is_write:
+                read.add(access.name)
+            elif is_in_imported_module:
+                written.append(access.name)
+        return next((name for name in written if name not in read), "")
 
 
 def namespaces_in(code: Sequence[Any]) -> set[type]:
-    """Return the classes that only hold settings, and that some code uses only as in `Config.rate`."""
-    uses = [(value, use.path) for _, use, value in uses_in(functions_in(code)) if type(value) is type]
-    found = {cls for cls, path in uses if path} - {cls for cls, path in uses if not path}
-    return set(filter(_is_namespace, found))
+    """Return the *namespaces*: classes that only hold settings, and that some code uses only as in `Config.rate`.
+
+    The snapshot copies such a class like any other global, so threads need no copies of the other classes for it.
+
+    Examples
+    --------
+    >>> __name__ = "__main__"  # as in a notebook
+    >>> class Config:
+    ...     rate = 2
+    >>> namespaces_in([lambda x: Config.rate * x]) == {Config}
+    True
+
+    Any other use may depend on the identity of the class:
+
+    >>> namespaces_in([lambda x: isinstance(x, Config) and Config.rate])
+    set()
+    """
+    used_for_attribute = set()
+    used_itself = set()
+    for _, use, value in uses_in(functions_in(code)):
+        if type(value) is not type:
+            continue
+        if use.path:
+            used_for_attribute.add(value)
+        else:
+            used_itself.add(value)
+    return set(filter(_holds_only_settings, used_for_attribute - used_itself))
 
 
-def _can_be_defined_again(cls: type) -> bool:
-    """Return whether copying a class leaves the program as it is. A metaclass or an imported base may register the copy."""
-    imported_bases = [base for base in cls.__mro__ if not is_sent_by_value(base)]
-    has_hook = any(
-        "__init_subclass__" in vars(base) and base.__module__ not in _PLAIN_MODULES for base in imported_bases
-    )
-    return not has_hook and (type(cls).__module__ in _PLAIN_MODULES or is_sent_by_value(type(cls)))
+# --- Helpers for classes ----------------------------------------------------------------------------------------
 
 
-def _variables_of(cls: type) -> Iterator[str]:
-    """Yield the program's variables that the methods of a class use, also through helpers."""
+def _variables_of_methods(cls: type) -> Iterator[str]:
+    """Yield the program's variables that the methods of a class use, also through the functions that they call.
+
+    ::
+
+        def get(self, page):
+            log.info(page)                  # no: a logger, like a function or a module, is not data
+            return fetch(BASE_URL + page,   # yes: `BASE_URL`
+                         Config.timeout)    # yes: `Config`, which only holds settings
+    """
     for fn, use, value in uses_in(filter(is_sent_by_value, functions_in([cls]))):
-        # A dataclass keeps its defaults in the closures of the methods that it generates.
+        # For `tags: list = field(default_factory=list)`, a dataclass generates an `__init__` with variables of its own.
         is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
-        is_variable = use.scope == "closure" or use.name in fn.__globals__
-        is_users_variable = is_variable and not is_generated and not use.name.endswith("__")
-        if is_users_variable and (_is_data(value) or _is_namespace(value)):
+        is_variable = use.scope == "closure" or use.name in fn.__globals__  # not a built-in
+        is_users_variable = is_variable and not is_generated and not _is_special(use.name)
+        if is_users_variable and (_is_data(value) or _holds_only_settings(value)):
             yield use.name
 
 
-def _is_namespace(value: Any) -> bool:
-    """Return whether a value is a class of the program that has data, and no methods, bases or subclasses."""
-    if type(value) is not type or value.__bases__ != (object,) or value.__subclasses__():
+def _can_be_defined_again(cls: type) -> bool:
+    """Return whether copying a class leaves the program as it is. An imported base or metaclass may register the copy."""
+
+    def may_have_registry(owner: type) -> bool:
+        # A class that is sent by value is copied together with its registry.
+        return not is_sent_by_value(owner) and owner.__module__ not in _MODULES_WITHOUT_REGISTRY
+
+    bases_with_hook = [base for base in cls.__mro__ if "__init_subclass__" in vars(base)]
+    metaclass = type(cls)
+    return not any(map(may_have_registry, [*bases_with_hook, metaclass]))
+
+
+def _is_pickler(use: Use, value: Any) -> bool:
+    """Return whether a use of a variable with this value names one of the `_PICKLERS`."""
+    if type(value) is not ModuleType or not use.path:
         return False
-    own = [member for name, member in vars(value).items() if not name.endswith("__")]
-    return bool(own) and all(map(_is_data, own)) and "__init__" not in vars(value) and is_sent_by_value(value)
+    return ".".join([value.__name__, *use.path]) in _PICKLERS
+
+
+def _holds_only_settings(value: Any) -> bool:
+    """Return whether a value is a class that is sent by value, and has data but no methods, bases or subclasses."""
+    if type(value) is not type:
+        return False
+    has_relatives = value.__bases__ != (object,) or bool(value.__subclasses__())
+    if has_relatives or "__init__" in vars(value):
+        return False
+    members = [member for name, member in vars(value).items() if not _is_special(name)]
+    return bool(members) and all(map(_is_data, members)) and is_sent_by_value(value)
+
+
+def _is_special(name: str) -> bool:
+    """Return whether a name is one of Python's own, such as `__doc__`."""
+    return name.endswith("__")
 
 
 def _is_data(value: Any) -> bool:
+    """Return whether a value is state of the program, as opposed to code, a property or a logger."""
     is_code = (
         inspect.isroutine(value) or hasattr(type(value), "__get__") or isinstance(value, ModuleType | type)
     )
     return not (is_code or value is ABSENT or isinstance(value, logging.Logger))
 
 
-def _is_array(value: Any) -> bool:
-    return is_pandas(value) or type(value).__name__ == "ndarray"
+# --- Helpers for modules ----------------------------------------------------------------------------------------
+
+
+class _Access(NamedTuple):
+    """What one `Use` does to a variable."""
+
+    name: str
+    """The variable, without its module: "seen" for `helpers.seen.append(x)`."""
+    is_through_module: bool
+    is_write: bool
+    """Whether it writes to a container, a number or an array. Every other use counts as a read."""
+
+
+def _access_of(use: Use, value: Any) -> _Access:
+    """Interpret a use of a variable that has this value."""
+    name = use.name
+    attributes = use.path or ()
+    members = members_along(value, attributes)
+    if members:  # skip the modules, so that `helpers.seen.append` becomes `seen.append`
+        _, value = members[-1]
+        name = attributes[len(members) - 1]
+        attributes = attributes[len(members) :]
+    calls_writing_method = bool(attributes) and attributes[0] in WRITES
+    writes_built_in = (use.is_store or calls_writing_method) and isinstance(value, (*CONTAINERS, int, float))
+    # The methods of arrays do not count: `frame.add(1)` returns a new DataFrame.
+    writes_array = use.is_store and (is_pandas(value) or type(value).__name__ == "ndarray")
+    return _Access(name, is_through_module=bool(members), is_write=writes_built_in or writes_array)
