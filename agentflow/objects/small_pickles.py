@@ -1,10 +1,25 @@
-"""Takes the snapshot of a small result as its pickle, if the result has only built-in types.
+"""Takes the snapshots of a batch's small results, as pickles where that is cheaper than copying them.
 
-That pickle is also the message from a worker process and the stored value. Only a reader loads it, and gets a private copy.
+The *snapshot* of a result preserves it as the call returned it. It is a `SmallPickle` if the result has only built-in
+types, and otherwise a copy from `small_results`. A pickle is faster to make, and also serves as the message from a worker
+process and as the stored value. Only a reader loads it. The thread that runs a batch calls `Snapshots.take` for each result.
 
-Loading a pickle creates all of its strings again, whereas copies share theirs. So the strings that recur in a batch, such as
-the keys of records, stay outside its pickles, and a result that is mostly other text is copied instead. The constants of
-the function stay outside too, since the program may look for them with `is`.
+Pickles have one drawback: each load creates all strings again, whereas copies share theirs. A million records would have a
+million copies of each key. So the *shared* objects stay outside the pickles: the strings that recur in the batch, and the
+function's constants, which the program may compare with `is`.
+
+This uses pickle's *memo*, the numbered list of objects that were already written. For an object in its memo, a pickler
+writes only the number. So the pickler starts with the shared objects in its memo, and `SmallPickle.load` puts the same
+objects into the unpickler's memo:
+
+    >>> key = "temperature"
+    >>> pickler = _SharingPickler(shared=(key,))
+    >>> data = pickler.dumps({key: 21})
+    >>> b"temperature" in data
+    False
+    >>> SmallPickle(data, shared=(key,)).load()
+    {'temperature': 21}
+
 Numbers are always created again, which costs a reader about 24 bytes for each that a copy would share.
 """
 
@@ -27,19 +42,37 @@ from agentflow.objects.small_results import MAX_BYTES, small_copy
 from agentflow.serialization.constants import MEMOIZE_BUFFER, memo_of
 
 MAX_GAP: Final = 256
-"""The most results between two that are examined."""
+"""The most results between two samples."""
+
+GAP_EXPONENT: Final = 4
+"""After a sample at result `n`, the next follows result `n ** 4`, or `MAX_GAP` results if that is sooner."""
+
+MAX_MEMORY_RATIO: Final = 1.5
+"""A pickle may take this many times the memory of a copy, plus `SPARE_BYTES`."""
+
+MAX_GROWTH: Final = 2
+"""A pickle resembles the latest sample if it has at most this many times its length, plus `SPARE_BYTES`."""
 
 SPARE_BYTES: Final = 128
-"""A pickle may take this much more memory than a copy. That is less than the records of its task."""
+"""A difference in size that does not matter, because the records of a task take more."""
 
 SPARE_STRINGS: Final = 16
 """The most shared strings beyond those of the latest sample. Each adds to the time of every dump and load."""
 
-_NAN: Final = re.compile(rb"G[\x7f\xff]\xf8")
-"""Loading changes the identity of NaN, on which `value is np.nan` and `[nan] == [nan]` depend."""
+_PROTOCOL: Final = 4
+"""The pickle protocol whose opcodes the patterns below look for."""
 
-_SET: Final = re.compile(rb"[\x8f\x91]\x94")
-"""Loading may change the order of a set, as sending it to another process does in any case."""
+# The next two patterns find the values that a round trip would change. They may also match inside a string or a number,
+# which only means that the result is copied. `take` first looks for a single byte of each, which is much faster.
+
+_NAN: Final = re.compile(pickle.BINFLOAT + rb"[\x7f\xff]\xf8")
+"""A float that starts as NaN does, with either sign. Loading creates another NaN, so `value is np.nan` would be false."""
+_NAN_BYTE: Final = 0xF8
+
+_SET: Final = re.compile(b"[" + pickle.EMPTY_SET + pickle.FROZENSET + b"]" + pickle.MEMOIZE)
+"""A set or a frozenset. Loading may change its order, as sending it to another process does in any case."""
+_SET_BYTE: Final = ord(pickle.EMPTY_SET)
+_FROZENSET_BYTE: Final = ord(pickle.FROZENSET)
 
 
 class SmallPickle(msgspec.Struct, frozen=True, gc=False):
@@ -50,6 +83,7 @@ class SmallPickle(msgspec.Struct, frozen=True, gc=False):
 
     def load(self) -> Any:
         """Return a new copy of the value."""
+        # Each `MEMOIZE_BUFFER` is two opcodes: take the next object from `buffers`, and append it to the memo.
         return pickle.loads(MEMOIZE_BUFFER * len(self.shared) + self.data, buffers=self.shared)
 
 
@@ -74,108 +108,152 @@ def copies_of(snapshots: list[Any]) -> list[Any]:
 
 
 class Snapshots:
-    """Takes the snapshots of one batch's results. Its thread owns it.
+    """Takes the snapshots of one batch's results. The thread that runs the batch owns it.
 
-    A few results are examined, and decide between pickles and copies for those that follow. A reader gets an equal value
-    from either.
+    Examining every result would be too slow, so only *samples* are examined: results 1, 2, 17, 274, 531 and so on, and any
+    whose pickle is much longer than that of the latest sample. A sample updates the shared strings, and decides whether
+    the following results are pickled or copied. A reader gets an equal value from either.
 
     Parameters
     ----------
     is_sent : bool
         Whether the results leave this process, and so are pickled in any case.
     constants : sequence
-        The immutable objects that a reader gets themselves.
+        The immutable objects that keep their identity in the results.
 
     Examples
     --------
+    The second sample shows that the key recurs:
+
+    >>> records = [{"number": n} for n in range(3)]
     >>> snapshots = Snapshots(is_sent=False)
-    >>> stored, size = [snapshots.take({"number": n}) for n in range(3)][-1]
-    >>> stored.load(), stored.shared
-    ({'number': 2}, ('number',))
+    >>> [snapshots.take(record)[0].shared for record in records]
+    [(), ('number',), ('number',)]
+
+    A result that is mostly other text is copied:
+
+    >>> snapshot, size = Snapshots(is_sent=False).take(["word " * 100])
+    >>> type(snapshot)
+    <class 'list'>
     """
 
     def __init__(self, *, is_sent: bool, constants: Sequence[Any] = ()) -> None:
         self._is_sent = is_sent
         self._constants = constants
-        self._file = _LatestPickle()
-        self._pickler = _BuiltInPickler(self._file, 4)
-        self._primed = pickle.Pickler(self._file, 4)
-        """Only holds the memo of the shared strings, which is copied faster than a dict is read."""
-        self._recurring: list[str | bytes] = []
-        self._shared: tuple[Any, ...] = ()
-        self._seen: dict[int, str | bytes] = {}
+        self._pickler = _SharingPickler(shared=tuple(constants))
+        self._sampled_strings: dict[int, str | bytes] = {}
         """The strings of all samples, by `id`."""
-        self._count = self._next_sample = 0
-        self._longest = 0
-        """The longest pickle that resembles the latest sample; 0 while results are copied."""
-        self._share([])
+        self._recurring_strings: list[str | bytes] = []
+        self._count = 0
+        """The number of results so far, without single numbers and strings."""
+        self._sample_after = 0
+        """The next sample is due when `_count` exceeds this."""
+        self._is_pickling = False
+        self._max_pickle_bytes = 0
+        """A result with a longer pickle does not resemble the latest sample, and becomes the next."""
 
     def take(self, value: Any) -> tuple[Any, int]:
         """Return the snapshot of a small result and its size in bytes. For any other value the size is 0."""
-        if type(value) in ATOMS:
+        if type(value) in ATOMS:  # an immutable number or string is its own snapshot
             size = value.__sizeof__()
             return (value, size) if size <= MAX_BYTES else (None, 0)
         self._count += 1
-        data = self._dump(value) if self._longest else b""
-        if self._count > self._next_sample or len(data) > self._longest:
+        data = self._pickler.dumps(value) if self._is_pickling else b""
+        if self._count > self._sample_after or len(data) > self._max_pickle_bytes:
             data = self._sample(value)
-        # Looking for one byte is much faster than the pattern.
-        has_nan = 0xF8 in data and _NAN.search(data)
-        may_reorder = not self._is_sent and (0x8F in data or 0x91 in data) and _SET.search(data)
+        has_nan = _NAN_BYTE in data and _NAN.search(data)
+        may_reorder = (
+            not self._is_sent and (_SET_BYTE in data or _FROZENSET_BYTE in data) and _SET.search(data)
+        )
         if not data or has_nan or may_reorder:
             return small_copy(value)
-        return SmallPickle(data, self._shared), len(data)
+        return SmallPickle(data, self._pickler.shared), len(data)
 
-    def _dump(self, value: Any) -> bytes:
+    def _sample(self, value: Any) -> bytes:
+        """Decide from a result whether to pickle it and the following ones. Return its pickle, or b"" if not."""
+        self._sample_after = min(self._count**GAP_EXPONENT, self._count + MAX_GAP)
+        self._is_pickling = False
+        if not self._pickler.dumps(value):
+            return b""
+        strings, copy_bytes = _strings_and_size(value, self._constants)
+        duplicated_bytes = 0 if self._is_sent else self._duplicated_bytes(strings)
+        self._share_recurring(strings)
+        data = self._pickler.dumps(value)
+        if len(data) + duplicated_bytes > MAX_MEMORY_RATIO * copy_bytes + SPARE_BYTES:
+            return b""
+        self._is_pickling = True
+        self._max_pickle_bytes = MAX_GROWTH * len(data) + SPARE_BYTES
+        return data
+
+    def _duplicated_bytes(self, strings: list[str | bytes]) -> int:
+        """Return the size of the strings of a sample that exist elsewhere too, and that are not going to be shared.
+
+        In `lambda text: {"text": text}`, the argument holds the string as well. A copy of the result would need no memory
+        for it, whereas loading a pickle creates it a second time. Its reference count shows that something else holds it.
+        """
+        own_references = 3  # from its container in the result, from `strings`, and from the variable `string`
+        size = 0
+        for string in strings:
+            exists_elsewhere = other_references([string]) > own_references
+            if exists_elsewhere and id(string) not in self._sampled_strings:
+                size += sys.getsizeof(string)
+        return size
+
+    def _share_recurring(self, strings: list[str | bytes]) -> None:
+        """Share those strings of a sample that an earlier sample had too, and a few that were shared before."""
+        recurring = {id(each): each for each in strings if id(each) in self._sampled_strings}
+        shared_before = [each for each in self._recurring_strings if id(each) not in recurring]
+        self._sampled_strings |= {id(each): each for each in strings}
+        self._recurring_strings = [*recurring.values(), *shared_before[:SPARE_STRINGS]]
+        self._pickler.share((*self._constants, *self._recurring_strings))
+
+
+def _strings_and_size(value: Any, constants: Sequence[Any]) -> tuple[list[str | bytes], int]:
+    """Return the strings in built-in data, without the constants, and the size of its containers, which a copy takes."""
+    # After a dump, the memo lists every string and container in the value. That is faster than a search in Python.
+    pickler = _BuiltInPickler(io.BytesIO(), _PROTOCOL)
+    pickler.memo = memo_of(constants)
+    pickler.dump(value)
+    parts = [part for number, part in pickler.memo.copy().values() if number >= len(constants)]
+    strings = [part for part in parts if type(part) in ATOMS]
+    container_bytes = sum([sys.getsizeof(part) for part in parts if type(part) not in ATOMS])
+    return strings, container_bytes
+
+
+class _SharingPickler:
+    """Makes independent pickles of small built-in data, each of which refers to the `shared` objects by number."""
+
+    def __init__(self, shared: tuple[Any, ...]) -> None:
+        self.shared = shared
+        self._file = _LatestPickle()
+        self._pickler = _BuiltInPickler(self._file, _PROTOCOL)
+        self._template = pickle.Pickler(self._file, _PROTOCOL)
+        """It only holds the initial memo. A pickler copies another's memo faster than it reads one from a dict."""
+        self.share(shared)
+
+    def share(self, shared: tuple[Any, ...]) -> None:
+        """Set the shared objects of the following pickles."""
+        self.shared = shared
+        self._template.memo = memo_of(shared)
+        self._pickler.memo = self._template.memo
+
+    def dumps(self, value: Any) -> bytes:
         """Return the pickle of small built-in data, and b"" for any other value."""
         try:
             self._pickler.dump(value)
         except (pickle.PicklingError, RuntimeError):  # the latter if it is too deep, or a thread changes it
             return b""
         finally:
-            self._pickler.memo = self._primed.memo
+            # The dump has added the value's parts to the memo, and the next pickle must not refer to them.
+            self._pickler.memo = self._template.memo
         return self._file.data
-
-    def _sample(self, value: Any) -> bytes:
-        """Learn from a result what to do with the next ones. Return its pickle, or b"" if it is to be copied."""
-        self._longest, self._next_sample = 0, min(self._count**4, self._count + MAX_GAP)
-        if not self._dump(value):
-            return b""
-        strings, copy_bytes = _strings_and_size(value, self._constants)
-        # Beside its container, this list and the variable, an argument or a global may refer to a string.
-        borrowed = [] if self._is_sent else [each for each in strings if other_references([each]) > 3]
-        string_bytes = sum([sys.getsizeof(each) for each in borrowed if id(each) not in self._seen])
-        self._share(strings)
-        data = self._dump(value)
-        if len(data) + string_bytes > 1.5 * copy_bytes + SPARE_BYTES:
-            return b""
-        self._longest = 2 * len(data) + SPARE_BYTES
-        return data
-
-    def _share(self, strings: list[str | bytes]) -> None:
-        """Share the constants, and those strings of a sample that an earlier one had too."""
-        recurring = {id(each): each for each in strings if id(each) in self._seen}
-        earlier = [each for each in self._recurring if id(each) not in recurring]
-        self._seen |= {id(each): each for each in strings}
-        self._recurring = [*recurring.values(), *earlier[:SPARE_STRINGS]]
-        self._shared = (*self._constants, *self._recurring)
-        self._primed.memo = memo_of(self._shared)
-        self._pickler.memo = self._primed.memo
-
-
-def _strings_and_size(value: Any, constants: Sequence[Any]) -> tuple[list[str | bytes], int]:
-    """Return the other strings in built-in data, and the bytes of its containers, which a copy would take."""
-    pickler = _BuiltInPickler(io.BytesIO(), 4)
-    pickler.memo = memo_of(constants)
-    pickler.dump(value)
-    parts = [part for at, part in pickler.memo.copy().values() if at >= len(constants)]
-    size = sum([sys.getsizeof(part) for part in parts if type(part) not in ATOMS])
-    return [part for part in parts if type(part) in ATOMS], size
 
 
 class _BuiltInPickler(pickle.Pickler):
+    """Refuses all but the exact built-in types, without running any of the user's code."""
+
     def reducer_override(self, value: Any) -> Any:
-        # It is asked about all but the exact built-in types, and before any of their hooks.
+        # The pickler calls this for every other object, before that object's own `__reduce__`.
         raise pickle.PicklingError("not built-in data")
 
 
