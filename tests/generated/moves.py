@@ -23,7 +23,7 @@ def alternate(pattern, *, waits):
     With `waits`, no thread takes a batch while a process loads its function. Otherwise a short map may end before that.
     """
     steps = collections.Counter()
-    real_note_ended, real_most_threads = ProcessPool.note_ended, ProcessPool._most_threads
+    real_note_ended, real_thread_limit = ProcessPool.note_ended, ProcessPool._thread_limit
 
     def next_place(costs):
         return pattern[steps[costs] % len(pattern)]
@@ -34,13 +34,13 @@ def alternate(pattern, *, waits):
     def note_ended(pool, key, *args):
         offer = pool._offers.get(key)
         if offer and offer.placements[0].executor == "auto":
-            where = "t" if key in pool._line.running else "p"
+            where = "t" if key in pool._queue.running else "p"
             routes[offer.placements[0]] += where
             steps[offer.costs] += where == next_place(offer.costs)
         real_note_ended(pool, key, *args)
 
-    def most_threads(pool, *args, moves):
-        return 0 if moves else real_most_threads(pool, *args, moves=moves)
+    def thread_limit(pool, *args, is_for_process):
+        return 0 if is_for_process else real_thread_limit(pool, *args, is_for_process=is_for_process)
 
     routes.clear()
     # With one core nothing moves, and with many each program would start as many processes.
@@ -48,7 +48,7 @@ def alternate(pattern, *, waits):
     shrink("execution.placement.choice:choose", choose)
     shrink("execution.admission.pool:ProcessPool.note_ended", note_ended)
     if waits:
-        shrink("execution.admission.pool:ProcessPool._most_threads", most_threads)
+        shrink("execution.admission.pool:ProcessPool._thread_limit", thread_limit)
 
 
 def require_round_trip():

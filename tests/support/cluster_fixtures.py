@@ -117,10 +117,10 @@ def moves_to_processes(monkeypatch):
     def choose(costs, job, **_):
         return Choice.PROCESSES if costs.calls else Choice.UNMEASURED
 
-    def most_threads(self, offer, choice, *, moves):
-        return 0 if moves else 1
+    def thread_limit(self, offer, choice, *, is_for_process):
+        return 0 if is_for_process else 1
 
     monkeypatch.setattr(pool, "choose", choose)
-    monkeypatch.setattr(pool.ProcessPool, "_most_threads", most_threads)
+    monkeypatch.setattr(pool.ProcessPool, "_thread_limit", thread_limit)
     monkeypatch.setattr(pool.ProcessPool, "_may_load", lambda *_: True)
     monkeypatch.setattr(placer.Placer, "_why_threads", lambda *_: "")

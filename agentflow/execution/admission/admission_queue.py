@@ -1,8 +1,54 @@
-"""Chooses the batches that start, from measurements that it is given.
+"""Chooses which waiting batches get a thread. It reads no clock, and only the gate and the pool call it, under one lock.
 
-One batch may be awake for each core, or only one while short calls compete for the GIL. Batches that sleep do not count.
+A running batch is *asleep* while it waits for a timer, a socket or the like, and otherwise *awake*. The gate measures that.
+Whether a waiting batch starts is decided by the first of these rules that applies:
+
+1. It waits if the process pool wants it to, because a process will take it; see `ThreadLimits`.
+2. It starts if it is *overdue*: no batch has started or ended for a long time; see `_count_overdue`.
+3. It waits if as many batches are running as fit into memory.
+4. It starts if fewer batches are awake than there are cores. While short calls compete for the GIL, only one may be awake.
+5. It starts if it is exempt from rule 4, for example because it is urgent; see `_exempt_tickets`. Otherwise it waits.
+
+If several batches may start, `take_turn` chooses among them.
 
 Invariant: every batch starts eventually, even if the running ones never end, because they may be waiting for it.
+
+Examples
+--------
+Nine batches of one function arrive at 0 s, on a machine with two cores. Two of them start (rule 4).
+
+>>> queue = AdmissionQueue(cores=2)
+>>> profile = Profile()
+>>> for key in range(1, 10):
+...     queue.add(Ticket(Order(key, "run-1", key, "task", 1, ""), profile, arrived=0.0))
+>>> queue.advance(now=0.0)
+[1, 2]
+
+At 3 s the first one ends, and the next gets its core.
+
+>>> queue.remove(1, now=3.0)
+>>> queue.advance(now=3.0)
+[3]
+
+At 4 s the gate finds one of the two running batches asleep. That leaves a core free, so a third may run.
+
+>>> queue.note_sleepers({profile: 1}, busy_secs=0.05)
+>>> queue.advance(now=4.0)
+[4]
+
+Then nothing ends for 10 s. The three may be waiting for the others in a busy loop, so their number doubles (rule 2).
+
+>>> queue.advance(now=13.0)
+[]
+>>> queue.advance(now=14.0)
+[5, 6, 7]
+
+At 20 s all have ended. Both cores are free, but the pool keeps batch 8 for a process (rule 1).
+
+>>> for key in list(queue.running):
+...     queue.remove(key, now=20.0)
+>>> queue.advance(now=20.0, thread_limits={8: 0})
+[9]
 """
 
 from __future__ import annotations
@@ -11,7 +57,7 @@ import math
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, TypeAlias
 
 from agentflow.core.nodes.messages import Order
 from agentflow.ids import AttemptId, RunId
@@ -20,69 +66,178 @@ PATIENCE_SECS: Final = 10.0
 """If no batch has started or ended for this long, more are started."""
 
 SERIAL_PATIENCE_SECS: Final = 1.0
-"""The same for tasks that hold the GIL, as those do that wait in a busy loop, and for a batch that runs alone."""
+"""Replaces `PATIENCE_SECS` if only one batch is running, or if the batches hold the GIL, as a busy loop does."""
 
 PRIORITY_SECS: Final = 25.0
 """The waiting time that is worth one level of priority, as in the masters' queue."""
 
 HALF_LIFE_SECS: Final = 0.1
-"""How fast a function that has stopped waiting loses its further threads."""
+"""The time in which `Profile.sleepers` halves once the function's batches have stopped sleeping."""
+
+GROWTH: Final = 2
+LIGHT_GROWTH: Final = 8
+"""How many batches of a function may run for each one that is asleep. The second applies if `Profile.is_light`.
+
+The first is cautious, because batches that are downloading now may all go on to compute.
+"""
 
 SHORT_SECS: Final = 0.02
-"""Only shorter calls run alone. A longer one may have a parallel phase that was not measured."""
+"""Only shorter calls run alone because of the GIL. A longer one may have a parallel phase that was not measured."""
 
+ALONE_FACTOR: Final = 4
 MAX_ALONE_SECS: Final = 16.0
-"""The longest time until calls that run alone are tried on all cores again."""
+"""Short calls run alone for this multiple of the time for which the GIL has limited them, up to this many seconds."""
+
+ThreadLimits: TypeAlias = Mapping[AttemptId, int]
+"""The process pool's restrictions on waiting batches, by their keys.
+
+A batch with the limit n gets a thread only while fewer than n batches of its function run on threads. With 0 it never
+does, and waits for a process. A batch that is not listed has no limit.
+"""
+
+NO_THREAD_LIMITS: Final[ThreadLimits] = {}
 
 
 @dataclass(eq=False, slots=True)
 class Profile:
-    """What is known about the batches of one function."""
+    """The measurements of one function, which all its batches share."""
 
     sleepers: float = 0.0
-    """How many of them have recently been asleep at once."""
+    """How many of its batches have recently been asleep at once."""
     call_secs: float | None = None
-    """The CPU time per call of the last one that ended."""
+    """The CPU time per call in the last batch that ended, or None if none has."""
     is_light: bool = False
-    """Whether that one used far less CPU time than the batches beside it."""
+    """Whether the last batch that ended used far less CPU time than the batches that ran beside it."""
     function: object = None
-    """As in `FunctionPlacement`, or the run if the function is unknown."""
+    """Identifies the function, as `FunctionPlacement.function` does. If the function is unknown, its run does."""
 
 
 @dataclass(eq=False, slots=True)
 class Ticket:
-    """A batch's place in the line, with its first order. Unless it `adapts`, it waits only for memory."""
+    """The queue's record of one batch."""
 
     order: Order
+    """The batch's first order. Its attempt is the batch's key."""
     profile: Profile
     arrived: float
+    """When it joined the queue. `take_turn` may replace this by the time of another batch of its run."""
     adapts: bool = True
+    """Whether the number of cores limits it. That is false if the user has chosen the number of its worker's slots."""
     thread: int | None = None
     """The native id of its thread, once it has one."""
-    most_threads: float = math.inf
-    """It does not start while this many batches of its function run. With 0 it waits for a process."""
 
 
 class AdmissionQueue:
-    """The running and the waiting batches, by their first attempts. The gate's lock guards it and their profiles."""
+    """The batches that wait, and those that run on threads. The gate's lock guards it, its tickets and their profiles.
+
+    Attributes
+    ----------
+    waiting, running : dict
+        The tickets by their keys. A batch that the pool has taken is in neither.
+    is_gil_bound : bool
+        The result of the latest `note_gil_trial`.
+    """
 
     def __init__(self, cores: int) -> None:
-        self.running: dict[AttemptId, Ticket] = {}
         self.waiting: dict[AttemptId, Ticket] = {}
+        self.running: dict[AttemptId, Ticket] = {}
         self.is_gil_bound = False
         self._cores = cores
-        self._begun: dict[AttemptId, int] = {}
-        """The priorities of the batches that have left the line, for a thread or for a process, and have not ended."""
-        self._served: dict[int, float] = {}
+        self._thread_limits = NO_THREAD_LIMITS
+        """Those of the latest `advance`."""
+        self._started_priorities: dict[AttemptId, int] = {}
+        """The priority of each batch that has started, on a thread or in a process, and has not ended."""
+        self._served_at: dict[int, float] = {}
         """When a batch of each priority last started or ended."""
-        self._now = self._moved = self._gil_bound_since = self._alone_until = 0.0
+        self._progress_at = 0.0
+        """When a batch last started or ended on a thread."""
+        self._gil_bound_since = 0.0
+        self._alone_until = 0.0
+        """Until this time, short calls run one at a time."""
+
+    def add(self, ticket: Ticket) -> None:
+        """Add a waiting batch."""
+        self.waiting[ticket.order.attempt] = ticket
+
+    def remove(self, key: AttemptId, now: float) -> None:
+        """Remove a batch, whether it is running, waiting or unknown."""
+        self.waiting.pop(key, None)
+        if key in self._started_priorities:
+            priority = self._started_priorities.pop(key)
+            self._served_at[priority] = now
+        if self.running.pop(key, None) is not None:
+            self._progress_at = now
 
     def tickets(self) -> list[Ticket]:
         """Return the running and the waiting batches."""
         return [*self.running.values(), *self.waiting.values()]
 
+    # --- Which batches may start ----------------------------------------------------------------------------
+
+    def advance(
+        self, now: float, max_tasks: float = math.inf, thread_limits: ThreadLimits = NO_THREAD_LIMITS
+    ) -> list[AttemptId]:
+        """Mark the batches that may start as running, and return their keys. `max_tasks` of them fit into memory."""
+        self._thread_limits = thread_limits
+        started: list[AttemptId] = []
+        overdue = self._count_overdue(now, max_tasks)
+        while self.waiting:
+            is_overdue = len(started) < overdue
+            candidates = list(self.waiting.values()) if is_overdue else self._eligible(now, max_tasks)
+            candidates = self._within_thread_limits(candidates)
+            if not candidates:
+                break
+            key = self.take_turn(candidates).order.attempt
+            self.running[key] = self.dequeue(key, now)
+            self._progress_at = now
+            started.append(key)
+        return started
+
+    def _within_thread_limits(self, tickets: list[Ticket]) -> list[Ticket]:
+        """Return the tickets that the pool does not hold back (rule 1)."""
+        limits = self._thread_limits
+        can_apply = any(limit <= len(self.running) for limit in limits.values())
+        if not can_apply:  # counting takes long if hundreds of batches run
+            return tickets
+        counts = self._running_counts()
+        return [
+            ticket
+            for ticket in tickets
+            if counts[ticket.profile] < limits.get(ticket.order.attempt, math.inf)
+        ]
+
+    def _count_overdue(self, now: float, max_tasks: float) -> int:
+        """Return how many batches start because none has started or ended for too long (rule 2)."""
+        stalled_secs = now - self._progress_at
+        running = self.running.values()
+        if len(running) >= max_tasks:  # only one, because each further task may exhaust the memory
+            return 1 if stalled_secs >= PATIENCE_SECS else 0
+        is_serial = self.is_gil_bound or len(running) == 1
+        patience_secs = SERIAL_PATIENCE_SECS if is_serial else PATIENCE_SECS
+        if stalled_secs < patience_secs:
+            return 0
+        # If earlier calls of these functions took about as long and then ended, these are slow rather than stuck.
+        expected_secs = sum(ticket.profile.call_secs or 0.0 for ticket in running)
+        if stalled_secs < 2 * expected_secs:
+            return 0
+        # The number of running batches doubles, as far as the memory allows.
+        return int(min(len(running), max_tasks - len(running)))
+
+    def _eligible(self, now: float, max_tasks: float) -> list[Ticket]:
+        """Return the waiting batches for which there is memory and a core, or that need no core (rules 3 to 5)."""
+        if len(self.running) >= max_tasks:
+            return []
+        # This is tested first, so that the hundreds of slots that a user may have chosen need not be counted.
+        are_all_exempt = not any(ticket.adapts for ticket in self.waiting.values())
+        if are_all_exempt or len(self.awake()) < self._max_awake(now):
+            return list(self.waiting.values())
+        return self._exempt_tickets()
+
     def awake(self) -> list[Ticket]:
-        """Return the running batches without as many of each function as sleep. These count towards the width."""
+        """Return the running batches that count as awake.
+
+        Only the number of a function's sleepers is known. If it is two, its first two batches are taken to be asleep.
+        """
         seen: Counter[Profile] = Counter()
         awake = []
         for ticket in self.running.values():
@@ -91,130 +246,117 @@ class AdmissionQueue:
                 awake.append(ticket)
         return awake
 
-    def limits(self, max_tasks: float) -> dict[RunId, str]:
-        """Return what limits each run: "memory", "gil", "cores", or "" if most of its batches sleep."""
-        runs = [ticket.order.run for ticket in self.tickets()]
-        if self.waiting and len(self.running) >= max_tasks:
-            return dict.fromkeys(runs, "memory")
-        counts = self._counts()
-        limits = dict.fromkeys(runs, "")
-        for ticket in self.tickets():
-            if counts[ticket.profile] >= 2 * ticket.profile.sleepers:
-                limits[ticket.order.run] = "gil" if self.is_gil_bound else "cores"
-        need_process = [ticket.order.run for ticket in self.waiting.values() if not ticket.most_threads]
-        return limits | dict.fromkeys(need_process, "cores")
+    def _max_awake(self, now: float) -> int:
+        """Return how many batches may be awake at once (rule 4)."""
+        durations = (profile.call_secs for profile in self._running_counts())
+        are_short = all(secs is not None and secs < SHORT_SECS for secs in durations)
+        return 1 if are_short and now < self._alone_until else self._cores
 
-    def note_sleepers(self, sleepers: Mapping[Profile, float], busy_secs: float) -> None:
-        """Record how many batches of each function are asleep, after the process has computed for `busy_secs`."""
-        # The number falls gradually, because a reading may find many downloads between two requests.
-        kept = 0.5 ** (busy_secs / HALF_LIFE_SECS)
-        for profile in self._counts():
-            profile.sleepers = max(sleepers.get(profile, 0), kept * profile.sleepers)
+    def _exempt_tickets(self) -> list[Ticket]:
+        """Return the waiting batches that may start although no core is free (rule 5)."""
+        counts = self._running_counts()
+        running_runs = {ticket.order.run for ticket in self.running.values()}
+        top_priority = max(ticket.order.priority for ticket in self.running.values())
 
-    def note_trial(self, now: float, *, is_gil_bound: bool) -> None:
-        """Record whether the GIL has kept several batches from doing more than one would."""
-        if not (is_gil_bound and self.is_gil_bound):
-            self._gil_bound_since = now
-        elif now < self._alone_until:  # only a trial on all cores may prolong that
-            return
-        self.is_gil_bound = is_gil_bound
-        # One trial may be wrong, and has no effect. Each costs time, so they become rarer while they agree.
-        self._alone_until = now + min(4 * (now - self._gil_bound_since), MAX_ALONE_SECS)
+        def is_exempt(ticket: Ticket) -> bool:
+            profile = ticket.profile
+            if not ticket.adapts or ticket.order.priority > top_priority:
+                return True
+            if profile not in counts:
+                # A new function has to run to be measured.
+                is_unmeasured = profile.call_secs is None
+                # A quick call from another cell should not wait for a long job.
+                is_of_other_run = ticket.order.run not in running_runs
+                if is_unmeasured or is_of_other_run:
+                    return True
+            # Downloads go from 1 to 2, 4 and 8 threads in as many measurements, even beside a job that fills the cores.
+            growth = LIGHT_GROWTH if profile.is_light else GROWTH
+            return counts[profile] < growth * int(profile.sleepers)
 
-    def remove(self, key: AttemptId, now: float) -> None:
-        """Remove a batch, whether it is running, waiting or unknown."""
-        self._now = now
-        self.waiting.pop(key, None)
-        if key in self._begun:
-            self._served[self._begun.pop(key)] = now
-        if self.running.pop(key, None) is not None:
-            self._moved = now
+        return list(filter(is_exempt, self.waiting.values()))
 
-    def advance(self, now: float, max_tasks: float) -> list[AttemptId]:
-        """Start the batches that may start, and return them. `max_tasks` is the number that fit into memory."""
-        self._now = now
-        started: list[AttemptId] = []
-        overdue = self._count_overdue(now, max_tasks)
-        while self.waiting:
-            is_overdue = len(started) < overdue
-            eligible = list(self.waiting.values()) if is_overdue else self._eligible(now, max_tasks)
-            if any(ticket.most_threads <= len(self.running) for ticket in eligible):
-                counts = self._counts()
-                eligible = [ticket for ticket in eligible if counts[ticket.profile] < ticket.most_threads]
-            if not eligible:
-                break
-            key = self.take_turn(eligible).order.attempt
-            self.running[key] = self.begin(key)
-            self._moved = now
-            started.append(key)
-        return started
+    def _running_counts(self) -> Counter[Profile]:
+        """Return the number of running batches of each function."""
+        return Counter(ticket.profile for ticket in self.running.values())
+
+    # --- Which of them goes first. The pool uses this order too. --------------------------------------------
 
     def take_turn(self, tickets: list[Ticket]) -> Ticket:
-        """Choose the run whose turn it is, and its first batch in depth-first order, which frees the most memory."""
-        oldest = min(tickets, key=self._position)
+        """Choose the batch that goes next, and charge its run for the turn.
+
+        The ticket with the lowest `_sort_key` decides whose turn it is: a run, and a priority. Of their batches, the first
+        in depth-first order is chosen, because that frees the most memory.
+
+        For example, A1 and A2 of run A arrive at 0 s and 2 s, and B1 of run B at 1 s. It is A's turn because of A1, but A2
+        comes first in depth-first order and is chosen. A1 then counts as having arrived at 2 s, so B1 is next.
+        """
+        oldest = min(tickets, key=self._sort_key)
         run = oldest.order.run
         priority = oldest.order.priority
         alike = [other for other in tickets if other.order.run == run and other.order.priority == priority]
         first = min(alike, key=lambda ticket: (ticket.order.place, ticket.order.task))
-        # The run has used its oldest position. If it kept it, other runs would never get a turn.
+        # If the run kept its earliest time of arrival, other runs would never get a turn.
         oldest.arrived = first.arrived
         return first
 
-    def begin(self, key: AttemptId) -> Ticket:
-        """Remove a waiting batch that starts, and return it."""
+    def _sort_key(self, ticket: Ticket) -> tuple[float, float]:
+        """Order batches by how long they have waited, with a head start of `PRIORITY_SECS` for each level of priority.
+
+        As in the masters' queue, the wait starts again whenever a batch of the same priority starts or ends.
+
+        For example, priority 1 was last served at 100 s, so its batches sort at 100 - 25 = 75. Batches of priority 2 that
+        were last served at 110 s sort at 110 - 50 = 60, and go first. Once one of those starts or ends after 125 s, the
+        others sort after 75, and priority 1 gets a turn.
+        """
+        priority = ticket.order.priority
+        waiting_since = max(ticket.arrived, self._served_at.get(priority, -math.inf))
+        return waiting_since - PRIORITY_SECS * priority, ticket.arrived
+
+    def dequeue(self, key: AttemptId, now: float) -> Ticket:
+        """Remove and return a waiting batch that starts now, on a thread or in a process."""
         ticket = self.waiting.pop(key)
-        self._begun[key] = ticket.order.priority
-        self._served[ticket.order.priority] = self._now
+        self._started_priorities[key] = ticket.order.priority
+        self._served_at[ticket.order.priority] = now
         return ticket
 
-    def _position(self, ticket: Ticket) -> tuple[float, float]:
-        # As in the masters' queue, a batch ages from when its priority was last served.
-        since = max(ticket.arrived, self._served.get(ticket.order.priority, -math.inf))
-        return since - PRIORITY_SECS * ticket.order.priority, ticket.arrived
+    # --- Measurements ---------------------------------------------------------------------------------------
 
-    def _counts(self) -> Counter[Profile]:
-        return Counter(ticket.profile for ticket in self.running.values())
+    def note_sleepers(self, sleepers: Mapping[Profile, float], busy_secs: float) -> None:
+        """Record how many batches of each function are asleep. The process has computed for `busy_secs` since last time."""
+        # The number falls gradually, because a measurement may catch many downloads between two requests.
+        decay = 0.5 ** (busy_secs / HALF_LIFE_SECS)
+        for profile in self._running_counts():
+            profile.sleepers = max(sleepers.get(profile, 0), decay * profile.sleepers)
 
-    def _width(self, now: float) -> int:
-        durations = (profile.call_secs for profile in self._counts())
-        are_short = all(secs is not None and secs < SHORT_SECS for secs in durations)
-        return 1 if are_short and now < self._alone_until else self._cores
+    def note_gil_trial(self, now: float, *, is_gil_bound: bool) -> None:
+        """Record the result of a *trial*: a measurement of whether several batches did no more work than one would.
 
-    def _count_overdue(self, now: float, max_tasks: float) -> int:
-        """Return how many batches start regardless of the limits, because nothing has moved for too long."""
-        stuck_secs = now - self._moved
-        running = self.running.values()
-        if len(running) >= max_tasks:  # each further task may exhaust the memory
-            return int(stuck_secs >= PATIENCE_SECS)
-        patience_secs = SERIAL_PATIENCE_SECS if self.is_gil_bound or len(running) == 1 else PATIENCE_SECS
-        if stuck_secs < patience_secs:
-            return 0
-        # Calls that have ended before after as long a time are not waiting for each other.
-        if stuck_secs < 2 * sum(ticket.profile.call_secs or 0.0 for ticket in running):
-            return 0
-        return int(min(len(running), max_tasks - len(running)))
+        One trial may be wrong, so the first that blames the GIL, say at 1 s, does not make calls run alone. If a second
+        agrees at 2 s, short calls run alone for 4 * 1 s, until 6 s. Then they get all cores again. If the next trial agrees
+        at 7 s, they run alone for 4 * 6 s, which is cut to `MAX_ALONE_SECS`. Trials cost time, so they become rarer.
+        """
+        is_confirmed = is_gil_bound and self.is_gil_bound
+        if not is_confirmed:
+            self._gil_bound_since = now
+        elif now < self._alone_until:  # only a trial on all cores may prolong that period
+            return
+        self.is_gil_bound = is_gil_bound
+        gil_bound_secs = now - self._gil_bound_since
+        self._alone_until = now + min(ALONE_FACTOR * gil_bound_secs, MAX_ALONE_SECS)
 
-    def _eligible(self, now: float, max_tasks: float) -> list[Ticket]:
-        running = self.running.values()
-        if len(running) >= max_tasks:
-            return []
-        # The first test spares counting the hundreds of slots that a user may have chosen.
-        if not any(ticket.adapts for ticket in self.waiting.values()) or len(self.awake()) < self._width(now):
-            return list(self.waiting.values())
-        counts = self._counts()
-        runs = {ticket.order.run for ticket in running}
-        priority = max(ticket.order.priority for ticket in running)
-
-        def may_pass(ticket: Ticket) -> bool:
-            profile = ticket.profile
-            if not ticket.adapts or ticket.order.priority > priority:
-                return True
-            # A new function has to run to be measured, and a quick call from another cell should not wait for a long job.
-            if profile not in counts and (profile.call_secs is None or ticket.order.run not in runs):
-                return True
-            # Batches that sleep multiply with each reading, even beside a job that fills the cores. Until one has
-            # ended as a light batch, they may go on to compute.
-            growth = 8 if profile.is_light else 2
-            return counts[profile] < growth * int(profile.sleepers)
-
-        return list(filter(may_pass, self.waiting.values()))
+    def bottlenecks(self, max_tasks: float) -> dict[RunId, str]:
+        """Return what limits each run, for its status: "memory", "gil", "cores", or "" if most of its batches are asleep."""
+        runs = [ticket.order.run for ticket in self.tickets()]
+        if self.waiting and len(self.running) >= max_tasks:
+            return dict.fromkeys(runs, "memory")
+        counts = self._running_counts()
+        bottlenecks = dict.fromkeys(runs, "")
+        for ticket in self.tickets():
+            is_mostly_awake = ticket.profile.sleepers <= counts[ticket.profile] / 2
+            if is_mostly_awake:
+                bottlenecks[ticket.order.run] = "gil" if self.is_gil_bound else "cores"
+        for key, ticket in self.waiting.items():
+            waits_for_process = self._thread_limits.get(key) == 0
+            if waits_for_process:
+                bottlenecks[ticket.order.run] = "cores"
+        return bottlenecks

@@ -82,10 +82,10 @@ def test_an_urgent_call_passes_both_batches_and_no_item_runs_twice(cluster, tmp_
     log = tmp_path / "log"
     urgent = cluster.submit(lambda: int(log.read_text().split()[-1]), priority="urgent", executor="processes")
     until(lambda: (tmp_path / "recalled").exists() and all(job.is_withdrawn for job in sent_ahead(cluster)))
-    if len(cluster._backend.executors()) > 1:  # it gets a slot now, and must have reached the line
+    if len(cluster._backend.executors()) > 1:  # it gets a slot now, and must have reached the queue
         until(
             lambda: any(
-                ticket.order.run == urgent.id for ticket in cluster._backend.launcher._gate._line.tickets()
+                ticket.order.run == urgent.id for ticket in cluster._backend.launcher._gate._queue.tickets()
             )
         )
         until(lambda: all(job.is_withdrawn for job in sent_ahead(cluster)))
@@ -98,9 +98,9 @@ def test_an_urgent_call_passes_both_batches_and_no_item_runs_twice(cluster, tmp_
 def test_a_batch_and_its_successor_are_both_sent_if_they_wait_together(cluster, tmp_path, monkeypatch):
     assign = pool.ProcessPool._assign
 
-    def wait_for_the_successor(processes, wanted):
+    def wait_for_the_successor(processes, wanted, now):
         batches = sum(offer.calls > 1 for offer in processes._offers.values())
-        return assign(processes, {} if batches == 1 else wanted)
+        return assign(processes, {} if batches == 1 else wanted, now)
 
     monkeypatch.setattr(pool.ProcessPool, "_assign", wait_for_the_successor)
     run = hold_a_map(cluster, tmp_path, held=1)  # the first call of the first batch, which thus never reports

@@ -58,7 +58,7 @@ def test_calls_that_compute_beside_other_programs_stay_in_processes_and_are_expl
 
     choices, real_choose = set(), pool.choose
     monkeypatch.setattr(pool, "choose", choose)
-    monkeypatch.setattr(pool.ProcessPool, "_most_threads", lambda *_, **__: 0)
+    monkeypatch.setattr(pool.ProcessPool, "_thread_limit", lambda *_, **__: 0)
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
     monkeypatch.setattr("agentflow.execution.placement.placer.Placer._why_threads", lambda *_: "")
     with af.Cluster(1, executor="auto") as cluster:
@@ -91,7 +91,7 @@ def test_without_statistics_a_function_that_has_computed_gets_no_further_threads
     with af.Cluster(1) as cluster:
         cluster.map(compute, range(2)).wait(SOON)
         # Runs that overlap in the line are one job, and share the readings from before the function was known.
-        until(lambda: not cluster._backend.launcher._gate._line.tickets())
+        until(lambda: not cluster._backend.launcher._gate._queue.tickets())
         delay[0] = 0.2
         run = cluster.map(compute, range(8))
         assert max(run.result(timeout=SOON)) <= 2
