@@ -1,7 +1,15 @@
 """Decides whether an async call uses an object that outlives it and belongs to an event loop, such as a global client.
 
 Such calls must all run on one loop. The others keep the loop of their slot, where blocking delays no other slot.
-The search follows only the names that the user's code mentions, and runs none of that code.
+
+The search starts at the call, follows only the names that the user's code mentions, and runs none of that code. It looks for
+an instance of an *async class*: a library's class with coroutine methods. The class itself counts only if the instance that
+the call creates is *kept* for later calls:
+
+    client = httpx.AsyncClient()
+    async def shared(url): await client.get(url)                            # yes: an instance
+    async def own(url): await httpx.AsyncClient().get(url)                  # no: only the class
+    async def lazy(url): clients[url] = httpx.AsyncClient()                 # yes: the new instance is kept
 """
 
 from __future__ import annotations
@@ -35,7 +43,7 @@ from agentflow.introspection.reach import (
 
 MAX_OBJECTS: Final = 500
 MAX_ITEMS: Final = 10_000
-"""The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is taken to
+"""The search runs for every call, since globals change. A call that reaches more objects, or a longer container, is assumed to
 use an asynchronous object. That costs time only if it blocks the loop."""
 
 
@@ -51,11 +59,13 @@ Names = frozenset[str]
 
 
 class _Reached(NamedTuple):
-    """An object, the attributes of it that may be read, and whether the result of calling it is kept for later tasks."""
+    """An object that the search has found."""
 
     value: Any
     names: Names
+    """The names of its attributes that the code may read."""
     is_kept: bool
+    """Whether the result of calling it is kept for later tasks."""
 
 
 def uses_async_objects(call: Any) -> bool:
@@ -68,23 +78,24 @@ def uses_async_objects(call: Any) -> bool:
     >>> uses_async_objects(lambda: gate.acquire()), uses_async_objects(lambda: asyncio.Semaphore(3).acquire())
     (True, False)
     """
-    found = walk([_Reached(call, Names(), False)], _following, _identity)
+    found = walk([_Reached(call, Names(), is_kept=False)], _following, _identity)
     for count, (value, _, is_kept) in enumerate(found):
         kind = type(value)
         is_too_large = count > MAX_OBJECTS or any(
             issubclass(kind, base) and base.__len__(value) > MAX_ITEMS for base in CONTAINERS
         )
-        if is_too_large or _is_async_class(value if is_kept and issubclass(kind, type) else kind):
+        creates_kept_instance = is_kept and issubclass(kind, type)
+        if is_too_large or _is_async_class(value if creates_kept_instance else kind):
             return True
     return False
 
 
 def explain_other_loop(error: RuntimeError) -> None:
-    """Say what to write, if a call has failed because it used an object of another event loop."""
+    """Add advice to a call's error, if it has failed because it used an object of another event loop."""
     if not any(phrase in str(error) for phrase in _OTHER_LOOP):
         return
-    if any(place.module.startswith("aiohttp.") for place in places_of(error.__traceback__)):
-        # In the message, since tables show no notes, and aiohttp's own words do not mention the session.
+    if any(frame.module.startswith("aiohttp.") for frame in places_of(error.__traceback__)):
+        # This replaces the message, because tables show no notes, and aiohttp's own text does not mention the session.
         error.args = (
             "an aiohttp session works only on the event loop that created it, and this task runs on another. Write "
             "`async with aiohttp.ClientSession() as session:` inside the function; or, to share one, "
@@ -98,6 +109,7 @@ def explain_other_loop(error: RuntimeError) -> None:
 
 
 def _identity(reached: _Reached) -> tuple[Any, ...]:
+    """Return the key by which the search recognizes what it has already visited."""
     value = reached.value
     # A method is bound anew at each visit.
     objects = (value.__func__, value.__self__) if type(value) is MethodType else (value,)
@@ -105,6 +117,7 @@ def _identity(reached: _Reached) -> tuple[Any, ...]:
 
 
 def _following(reached: _Reached) -> Iterator[_Reached]:
+    """Yield the objects that the search visits after this one."""
     value, names, is_kept = reached
     kind = type(value)
     if kind is FunctionType:
@@ -122,7 +135,7 @@ def _following(reached: _Reached) -> Iterator[_Reached]:
         # The collector does not track plain data, which holds no client.
         parts = list(filter(gc.is_tracked, items_of(value)))
         if issubclass(kind, defaultdict):
-            yield _Reached(value.default_factory, names, True)
+            yield _Reached(value.default_factory, names, is_kept=True)
     else:
         is_constructed = is_kept and issubclass(kind, type)
         implicit = {"__init__"} if is_constructed else {"__call__", "__aenter__", "__wrapped__"}
@@ -131,13 +144,13 @@ def _following(reached: _Reached) -> Iterator[_Reached]:
 
 
 def _variables(fn: FunctionType, read: Names, is_kept: bool) -> Iterator[_Reached]:
-    """Yield the variables of the user's function. A library's manages its own."""
+    """Yield the variables of a function, if it is the user's. A library is trusted to manage its own async objects."""
     if is_users(fn.__code__.co_filename):
         names, kept = mentioned_and_stored(fn.__code__)
         for part in parts_of(fn, VARIABLES):
             yield _Reached(part.value, names | read, is_kept)  # the function may return it to its caller
             if part.name in kept:
-                yield _Reached(part.value, kept, True)
+                yield _Reached(part.value, kept, is_kept=True)
 
 
 def _attributes(value: Any, names: Names) -> Iterator[Any]:
@@ -147,18 +160,21 @@ def _attributes(value: Any, names: Names) -> Iterator[Any]:
         yield from (member for name in names for _, member in members_along(value, [name]))
         return
     yield from (part.value for part in parts_of(value, Links({"attribute"})) if part.name in names)
-    for space in map(vars, (value if issubclass(kind, type) else kind).__mro__[:-1]):
-        for found in map(space.get, space.keys() & names):
+    cls = value if issubclass(kind, type) else kind
+    for namespace in map(vars, cls.__mro__[:-1]):  # without `object`
+        for found in map(namespace.get, namespace.keys() & names):
             is_wrapper = type(found) in (property, classmethod, staticmethod)
             fn = next(parts_of(found, CALLED)).value if is_wrapper else found
             yield MethodType(fn, value) if type(fn) is FunctionType else fn
 
 
 def _mentioned(fn: Any) -> Names:
+    """Return the names in the code of a function or method, if it is the user's."""
     fn = fn.__func__ if type(fn) is MethodType else fn
     fn = inspect.unwrap(fn) if type(fn) is FunctionType else fn
     if type(fn) is FunctionType and is_users(fn.__code__.co_filename):
-        return mentioned_and_stored(fn.__code__)[0]
+        names, _ = mentioned_and_stored(fn.__code__)
+        return names
     return Names()
 
 
@@ -168,12 +184,10 @@ def _is_async_class(kind: type) -> bool:
 
 
 def _is_of_library(module: Any) -> bool:
-    is_known = isinstance(module, str) and module.partition(".")[0] not in (
-        "agentflow",
-        "__main__",
-        "builtins",
-    )
-    return is_known and is_library_module(module)
+    if not isinstance(module, str):
+        return False
+    package = module.partition(".")[0]
+    return package not in ("agentflow", "__main__", "builtins") and is_library_module(module)
 
 
 @functools.lru_cache(maxsize=1024)

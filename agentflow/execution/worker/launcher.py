@@ -1,8 +1,11 @@
 """Starts orders on the runners of this process's workers.
 
-Invariant: every launched order produces exactly one completion, whatever fails. Each incarnation of a worker
-(its lifetime from one start to the next crash or stop) has its own runner, and results that arrive after it
-ends are discarded.
+A *runner* makes calls: on threads, in processes or on the user's executor. An *incarnation* of a worker is its lifetime from
+one start to the next crash or stop. Each incarnation has its own runner, wrapped in a `WorkerRunner`. The host calls
+`RunnerLauncher` on its event loop, to carry out the effects of the workers' state machines.
+
+Invariant: every launched order produces exactly one completion, whatever fails. Results that arrive after their incarnation
+has ended are discarded.
 """
 
 from __future__ import annotations
@@ -13,7 +16,7 @@ import operator
 import sys
 import threading
 from collections.abc import Callable, Sequence
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.core.nodes.messages import Order
@@ -35,7 +38,8 @@ from agentflow.task_output.live_output import OutputBoard
 
 _log = logging.getLogger("agentflow")
 
-_NO_WORKER: tuple[int, WorkerRunner | None] = (0, None)
+RETIRE_SECS: Final = 5.0
+"""How much longer than its timeout `close` waits for a stopped worker's runner, which may be killing its processes."""
 
 HELD_UP = (
     "tasks have waited in its executor's queue for longer than their timeout, which starts only with the call. Calls "
@@ -52,6 +56,13 @@ class Activity(NamedTuple):
     queued: frozenset[AttemptId] = frozenset()
     losses: dict[RunId, Losses] = {}  # noqa: RUF012
     held: dict[RunId, str] = {}  # noqa: RUF012
+
+
+class _Incarnation(NamedTuple):
+    """The current incarnation of a worker."""
+
+    number: int
+    worker_runner: WorkerRunner
 
 
 class Guests(Protocol):
@@ -94,7 +105,8 @@ class Guests(Protocol):
 class RunnerLauncher:
     """Launches orders, using one `WorkerRunner` for each incarnation of a worker.
 
-    The loop launches, abandons and retires, and `close` comes after those. Other threads read copies of its tables.
+    The event loop calls `launch`, `abandon`, `recall` and `retire`, and `close` comes after the last of those calls. There is
+    no lock: other threads read copies of its tables.
 
     Parameters
     ----------
@@ -141,16 +153,18 @@ class RunnerLauncher:
         self._make = make
         self.locks = locks
         self.losses = LossTable()
-        self._workers: dict[NodeId, tuple[int, WorkerRunner]] = {}
+        self._workers: dict[NodeId, _Incarnation] = {}
         self._on_threads: dict[NodeId, WorkerRunner] = {}
         """For the calls with `executor="threads"` on a worker that has another executor."""
         self._retired: list[tuple[threading.Thread, WorkerRunner]] = []
+        """The runners of stopped workers, each with the thread that closes it."""
         self._dropped: dict[NodeId, list[AttemptId]] = {}
         """What each worker had `queued` when it last stopped. It stays assigned until the masters notice."""
         self._warned: dict[RunId, AttemptId] = {}
+        """For each run, the attempt whose timeout was logged as a warning."""
         self._is_launching = False
         self._has_left_calls = False
-        """Whether a call was given up in a user's executor. Workers share those."""
+        """Whether an abandoned call has kept running in a user's executor. It may hold up any worker that shares that."""
         self.is_closing = False
         """Set at the start of shutdown, after which the threads of abandoned attempts are not replaced."""
 
@@ -166,13 +180,13 @@ class RunnerLauncher:
     @property
     def runners(self) -> dict[NodeId, Runner]:
         """The runner of each worker that has needed one since it started."""
-        return {node: worker_runner.runner for node, (_, worker_runner) in list(self._workers.items())}
+        return {node: current.worker_runner.runner for node, current in list(self._workers.items())}
 
     @property
     def troubles(self) -> dict[NodeId, str]:
         """The workers whose executors are currently unusable, with the reasons."""
         workers = self._workers.copy() if self._has_left_calls else {}
-        held_up = {node: HELD_UP for node, (_, worker) in workers.items() if worker.is_held_up}
+        held_up = {node: HELD_UP for node, current in workers.items() if current.worker_runner.is_held_up}
         troubles = {node: getattr(runner, "trouble", "") for node, runner in self.runners.items()}
         return held_up | {node: text for node, text in troubles.items() if text}
 
@@ -226,13 +240,24 @@ class RunnerLauncher:
         return found
 
     def _current(self) -> list[WorkerRunner]:
-        return [worker for _, worker in list(self._workers.values())] + list(self._on_threads.values())
+        """Return the runners of all workers that have not stopped."""
+        main_runners = [current.worker_runner for current in list(self._workers.values())]
+        return main_runners + list(self._on_threads.values())
 
     def _owner_of(self, node_id: NodeId, attempt: AttemptId) -> WorkerRunner | None:
+        """Return the one of a worker's two possible runners that would have an attempt."""
         on_threads = self._on_threads.get(node_id)
         if on_threads and attempt in on_threads.orders:
             return on_threads
-        return self._workers.get(node_id, _NO_WORKER)[1]
+        current = self._workers.get(node_id)
+        return None if current is None else current.worker_runner
+
+    def _live_owner_of(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> WorkerRunner | None:
+        """Like `_owner_of`, but return None if that incarnation has ended or the launcher is closing."""
+        current = self._workers.get(node_id)
+        if self.is_closing or current is None or current.number != incarnation:
+            return None
+        return self._owner_of(node_id, attempt)
 
     def _is_idle(self) -> bool:
         return all(worker.is_idle for worker in self._current())
@@ -268,27 +293,32 @@ class RunnerLauncher:
             self._is_launching = False
 
     def worker_runner(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
-        """Return that of a worker's incarnation, which is created on first use."""
-        current, worker_runner = self._workers.get(node_id, _NO_WORKER)
-        if worker_runner is None or current != incarnation:
+        """Return the `WorkerRunner` of a worker's incarnation, which is created on first use."""
+        current = self._workers.get(node_id)
+        if current is None or current.number != incarnation:
             self.retire(node_id)
-            worker_runner = self._new_worker_runner(node_id, *self._make(node_id), done)
-            self._workers[node_id] = (incarnation, worker_runner)
-        return worker_runner
+            runner, owned = self._make(node_id)
+            current = _Incarnation(incarnation, self._new_worker_runner(node_id, runner, owned, done))
+            self._workers[node_id] = current
+        return current.worker_runner
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
         return any(placement.executor == "threads" for placement in self.calls.placements_of([first]))
 
     def expect_calls(self) -> None:
-        """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""
+        """Apply the patches that tasks need, such as those of `random`, if they were removed during a pause.
+
+        The submitting thread calls this. If it were left to `launch`, the event loop could replace the random generators
+        while the submitting thread is drawing numbers.
+        """
         if self.is_closing or self in FOR_TASKS.holders:
             return
         for worker_runner in self._current():
             self._patch_for(worker_runner)
 
     def _patch_for(self, worker_runner: WorkerRunner) -> None:
-        # Any other executor may run calls in this process. A call that was sent applies the patches itself.
+        # Any other runner may make calls in this process. A call that is sent to another applies the patches there.
         if not isinstance(worker_runner.runner, ProcessRunner):
             FOR_TASKS.linger(self, self._needs_patches)
         if has_own_threads(worker_runner.runner) or worker_runner.in_threads:
@@ -303,37 +333,44 @@ class RunnerLauncher:
         """Withdraw an attempt if it is queued; otherwise stop it if possible, and discard its result."""
         if self._guests and self._guests.abandon(node_id, incarnation, attempt):
             return
-        current = self._workers.get(node_id, _NO_WORKER)[0]
-        worker_runner = self._owner_of(node_id, attempt)
-        if not self.is_closing and worker_runner is not None and current == incarnation:
+        worker_runner = self._live_owner_of(node_id, incarnation, attempt)
+        if worker_runner is not None:
             worker_runner.abandon(attempt)
 
     def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
-        """Return to the masters what has not started of an order or a batch."""
+        """Return an order, or the orders of a batch, to the masters unless they have started."""
         if self._guests:
             self._guests.recall(node_id, incarnation, attempt)
-        current = self._workers.get(node_id, _NO_WORKER)[0]
-        worker_runner = self._owner_of(node_id, attempt)
-        if not self.is_closing and worker_runner is not None and current == incarnation:
+        worker_runner = self._live_owner_of(node_id, incarnation, attempt)
+        if worker_runner is not None:
             worker_runner.recall(attempt)
 
-    def _warn(self, node_id: NodeId, order: Order, place: str, has_timed_out: bool) -> None:
-        fact = "%r of %s was given up but still runs in %s; its slot is free again. cluster.diagnose() lists all such tasks"
-        if isinstance(self.runners.get(node_id), ExecutorRunner):
+    def _warn(self, node_id: NodeId, order: Order, running_in: str, has_timed_out: bool) -> None:
+        """Handle an abandoned attempt that keeps running in the thread or call with the name `running_in`."""
+        is_in_users_executor = isinstance(self.runners.get(node_id), ExecutorRunner)
+        if is_in_users_executor:
             self._has_left_calls = True
-            fact = (
-                "%r of %s was given up but still runs in %s. If such calls fill the executor, later tasks wait until "
-                'one ends, whatever their timeout; executor="processes" kills such calls'
-            )
-        if not has_timed_out:  # `cancel` and `diagnose` list the calls that go on
+        if (
+            not has_timed_out
+        ):  # it was cancelled, and `cancel` and `diagnose` list the calls that keep running
             return
+        fact = "%r of %s timed out, but is still running in %s"
+        if is_in_users_executor:
+            fact += (
+                ". If such calls fill the executor, later tasks wait until one ends, whatever their timeout; "
+                'executor="processes" kills such calls'
+            )
+        else:
+            fact += "; its slot is free again. cluster.diagnose() lists all such tasks"
         if order.is_capped:
             fact += ". It counts towards max_running= until it ends"
         # Warn once per run. Otherwise a map would warn for every item that hangs.
         is_first = self._warned.setdefault(order.run, order.attempt) == order.attempt
         level = logging.WARNING if is_first else logging.DEBUG
-        _log.log(level, fact, order.id, order.run, place, extra={"node": node_id, "attempt": order.attempt})
-        if is_first:
+        _log.log(
+            level, fact, order.id, order.run, running_in, extra={"node": node_id, "attempt": order.attempt}
+        )
+        if is_first:  # forget the runs whose calls have all ended, so that the table stays small
             for run in list(self._warned):
                 if not self.overdue_of(run):
                     self._warned.pop(run, None)
@@ -358,7 +395,9 @@ class RunnerLauncher:
     def retire(self, node_id: NodeId) -> None:
         """Close the runner of a worker that has stopped, without waiting for its running tasks."""
         self._dropped[node_id] = []
-        for worker_runner in (self._workers.pop(node_id, _NO_WORKER)[1], self._on_threads.pop(node_id, None)):
+        stopped = self._workers.pop(node_id, None)
+        main_runner = None if stopped is None else stopped.worker_runner
+        for worker_runner in (main_runner, self._on_threads.pop(node_id, None)):
             if worker_runner is not None:
                 self._dropped[node_id] += worker_runner.queued
                 self._retire(node_id, worker_runner)
@@ -385,7 +424,7 @@ class RunnerLauncher:
         if self._guests:
             self._guests.close(timeout_secs)
         for thread, _ in self._retired:
-            thread.join(timeout_secs + 5.0)
+            thread.join(timeout_secs + RETIRE_SECS)
         workers = [worker_runner for _, worker_runner in self._retired] + self._current()
         self._workers = {}
         self._on_threads = {}
@@ -395,7 +434,7 @@ class RunnerLauncher:
         def end(worker_runner: WorkerRunner) -> None:
             left.extend(worker_runner.end(timeout_secs))
 
-        # Close them concurrently, so that the timeout applies to all of them together.
+        # Close them concurrently, so that the timeout applies to all of them together. This thread closes the first.
         threads = [
             threading.Thread(target=end, args=(worker_runner,), daemon=True) for worker_runner in workers[1:]
         ]

@@ -41,7 +41,8 @@ class LendingLock(BlockingLock):
         super().__init__(lock, key, *args, max_duration=max_duration, **settings)
         self._backend = backend
         self._description = f"the lock {key!r}"
-        self._waits = max_duration != 0.0
+        self._may_wait = max_duration != 0.0
+        """With `max_duration=0`, acquiring fails at once if the lock is held."""
 
     def __enter__(self) -> Self:
         with self._slot_lent():
@@ -52,4 +53,4 @@ class LendingLock(BlockingLock):
             return await super().__aenter__()
 
     def _slot_lent(self) -> AbstractContextManager[None]:
-        return lending(self._backend.calls, self._description) if self._waits else nullcontext()
+        return lending(self._backend.calls, self._description) if self._may_wait else nullcontext()

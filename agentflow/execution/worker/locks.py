@@ -1,5 +1,8 @@
 """A cluster's lock database, and the thread that holds a task's locks during an attempt.
 
+`ClusterLocks` serves both `cluster.lock()` and the locks that tasks declare. For each attempt of such a task, `WorkerRunner`
+starts a `LockedWork`. A lock is held as a *lease*, which expires unless its holder keeps renewing it.
+
 Invariant: an attempt starts only while its worker holds all its locks, and a lock is released only after the
 work has finished. A worker that dies releases nothing: its leases expire, and the next holder gets a larger
 fencing token.
@@ -7,6 +10,7 @@ fencing token.
 
 from __future__ import annotations
 
+import enum
 import shutil
 import tempfile
 import threading
@@ -43,7 +47,7 @@ PATIENCE_S = 0.25
 """How long a worker waits for a lock before it returns the task to the leader. The task occupies a slot meanwhile."""
 
 PEEK_S = 0.75
-"""How long an explanation waits for the database, and a table for one that is known to be down."""
+"""How long `peek` waits for the database. `rows` waits as briefly if the database is known to be down."""
 
 
 class Locks(Protocol):
@@ -106,7 +110,7 @@ class ClusterLocks:
         self._is_closed = False
 
     def attach(self, driver: RealtimeDriver) -> None:
-        """Record the leases in a driver's trace, and let those of its paused nodes run out."""
+        """Record the leases in a driver's trace, and let the leases of its paused nodes expire."""
         host = driver.host
 
         def is_paused(owner: str) -> bool:
@@ -143,7 +147,7 @@ class ClusterLocks:
         """Return the locks that are currently held, sorted by key. Raise `Unknown` if the database is down."""
         if self._url is None and self._lock is None:
             return []
-        # Not through `_opened`, whose guard a task holds for as long as it tries to create the tables.
+        # `_opened` could block here: a task holds `_schema_guard` for as long as it tries to create the tables.
         leases = self._lease_listing().read(creates_tables=not self._has_schema)
         self._has_schema = True
         return leases
@@ -184,11 +188,13 @@ class ClusterLocks:
             shutil.rmtree(self._folder, ignore_errors=True)
 
     def _witness_of(self, owner: str, metadata: Any) -> Witness:
+        """Return the object that records a holder's lease events in the trace."""
         task = current_task()
         holder = Holder.of(owner, metadata) if task is None else Holder(owner, task.run, task.task)
         return Witness(holder, self.record, self._is_paused)
 
     def _opened(self) -> DistributedLock:
+        """Return the database's client, after creating the tables if necessary."""
         from agentflow.locks import LockTable
 
         lock = self._client()
@@ -236,10 +242,21 @@ class UnsharedLocks(ClusterLocks):
         )
 
 
+class _Interruption(enum.Enum):
+    """What the thread of a `LockedWork` may receive while it waits for the attempt's outcome."""
+
+    LOCK_LOST = enum.auto()
+    WITHDRAWN = enum.auto()
+    """The work was taken back from its runner before it started."""
+    FORSAKEN = enum.auto()
+    """The worker has died."""
+
+
 class LockedWork:
     """A thread that acquires an attempt's locks, starts the attempt, waits for it, and releases the locks.
 
-    That thread owns it. Others send it events, and `_guard` decides between beginning and giving up.
+    Other threads only set `_give_up` and put events into `_events`. `_guard` ensures that the attempt does not begin once
+    `_give_up` is set.
 
     Parameters
     ----------
@@ -286,7 +303,7 @@ class LockedWork:
         self._clock = clock
         self._began = clock()
         self._give_up = threading.Event()
-        self._events: SimpleQueue[CallOutcome | str] = SimpleQueue()
+        self._events: SimpleQueue[CallOutcome | _Interruption] = SimpleQueue()
         self._guard = threading.Lock()
         self._thread = threading.Thread(
             target=self._run, name=f"agentflow-locks-{worker}-{order.attempt}", daemon=True
@@ -304,13 +321,13 @@ class LockedWork:
 
     def withdraw(self) -> None:
         """Release the locks without reporting an outcome, after the work was withdrawn from the runner's queue."""
-        self._events.put("withdrawn")
+        self._events.put(_Interruption.WITHDRAWN)
 
     def forsake(self) -> None:
         """Stop renewing the locks without releasing them, as if the worker had died."""
         with self._guard:
             self._give_up.set()
-        self._events.put("forsaken")
+        self._events.put(_Interruption.FORSAKEN)
 
     def join(self, limit_s: float) -> None:
         """Wait for the thread to exit."""
@@ -328,7 +345,8 @@ class LockedWork:
                 text = f"lock held by {held.owner or 'another owner'}{number}"
                 self._notify(LockHeld(text, key=held.key, owner=held.owner))
         except Exception as error:
-            if isinstance(error, InvalidConfig) or not isinstance(error, Refused | Unknown):
+            is_transient = isinstance(error, Refused | Unknown) and not isinstance(error, InvalidConfig)
+            if not is_transient:
                 self._notify(CallOutcome(None, error, self._began, self._clock()))
                 return
             # Nothing ran, so it is safe to try again later. A database that is restarting or full must not
@@ -343,7 +361,10 @@ class LockedWork:
         outcome: CallOutcome | None = None
         try:
             with self._locks.hold_all(
-                self._worker, self.order, on_lost=lambda _: self._events.put("lost"), give_up=self._give_up
+                self._worker,
+                self.order,
+                on_lost=lambda _: self._events.put(_Interruption.LOCK_LOST),
+                give_up=self._give_up,
             ) as held:
                 with self._guard:
                     if self._give_up.is_set():
@@ -372,12 +393,13 @@ class LockedWork:
             event = self._events.get()
             if isinstance(event, CallOutcome):
                 return event
-            if event == "forsaken":
+            if event is _Interruption.FORSAKEN:
                 for lock in held.values():
                     lock.forsake()
                 return None
-            if event == "withdrawn":
+            if event is _Interruption.WITHDRAWN:
                 return None
+            # A lock was lost. Report that now, but keep waiting, because the work may be impossible to stop.
             self._stop()
             try:
                 for lock in held.values():
@@ -386,6 +408,7 @@ class LockedWork:
                 self._notify(CallOutcome(None, lost, self._began, self._clock()))
 
     def _notify(self, outcome: CallOutcome | LockHeld) -> None:
+        """Pass the first outcome to `done`, and ignore any later one."""
         if not self._has_notified:
             self._has_notified = True
             self._done(outcome)

@@ -1,4 +1,8 @@
-"""The orders that have been started and not yet reported."""
+"""The orders that a worker has started and not yet reported.
+
+Several threads may try to report an attempt: that of its call, that of its timeout, and the event loop. Only the one that
+removes it from `OpenOrders` does, so it is reported once.
+"""
 
 from __future__ import annotations
 
@@ -15,15 +19,19 @@ from agentflow.ids import AttemptId
 
 
 class OpenOrders(Mapping[AttemptId, Order]):
-    """Orders by attempt, in which a range stays one entry. All but its views are thread-safe."""
+    """A mapping from attempts to their orders. Its methods are thread-safe, but `values()` and `items()` are not.
+
+    An `OrderRange`, which stands for many consecutive items of a map, is stored as one entry.
+    """
 
     def __init__(self) -> None:
         self._lock = free_in_children(threading.RLock())
         self._batches = RangeMap[Sequence[Order]]()
+        """For each attempt, all the orders of its batch."""
 
     @property
     def first(self) -> AttemptId | None:
-        """The first attempt, if they all belong to one batch."""
+        """The earliest open attempt, or None. This is meaningful only if all the orders belong to one batch."""
         with self._lock:
             return next(chain(self._batches.singles, *self._batches.ranges), None)
 
@@ -48,7 +56,9 @@ class OpenOrders(Mapping[AttemptId, Order]):
                 if isinstance(ended, Completion):
                     if self.remove(ended.attempt):
                         taken.append(ended)
-                elif self._batches.absent(ended.attempts):
+                elif self._batches.absent(
+                    ended.attempts
+                ):  # part of the range is gone, so take the rest one by one
                     taken += self.take(ended.records())
                 else:
                     self._batches.discard(ended.attempts)

@@ -1,6 +1,9 @@
 """Runs the attempts that share a slot (`concurrency=`) on one event loop, as a single call of the worker's runner.
 
-The control plane decides which attempts share which slot; see `core.control.limits.sharing`.
+The control plane decides which attempts share which slot; see `core.control.limits.sharing`. The first call in a slot starts
+a loop, later ones join it, and the loop closes when its last call ends. A call's *key* is its attempt.
+
+A call is stopped by cancelling its coroutine. If it is still running after `CLEANUP_SECS`, the whole loop is abandoned.
 
 Invariant: `done` is called exactly once for each call that is started, unless the runner is closed. If a loop's process
 dies, no task fails for it unless it ran there alone.
@@ -13,6 +16,8 @@ import logging
 import threading
 from collections.abc import Callable, Mapping
 from typing import Final
+
+import msgspec
 
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
@@ -31,18 +36,30 @@ CLEANUP_SECS: Final = 2.0
 """The least time that a cancelled call gets to end. After that its process is killed, or its thread replaced."""
 
 
-class _Slot:
-    """An event loop and its calls. `key` identifies it in the runner, and `place` in `SharedSlots`."""
+class _LoopId(msgspec.Struct, frozen=True):
+    """What calls must have in common to run on the same loop."""
 
-    def __init__(self, key: int, place: object, loop: SharedLoop | ProcessLoop) -> None:
-        self.key = key
-        self.place = place
+    slot: int
+    environment: object
+    """That of a `ProcessRunner`, or None. A process that was started before a module was reloaded would run the old code."""
+
+
+class _Slot:
+    """The event loop of a shared slot, and its calls. The lock of `SharedSlots` guards it."""
+
+    def __init__(self, loop_id: _LoopId, runner_key: int, loop: SharedLoop | ProcessLoop) -> None:
+        self.loop_id = loop_id
+        self.runner_key = runner_key
+        """Identifies the whole loop, as one call, to the worker's runner."""
         self.loop = loop
         self.calls: dict[int, Done] = {}
+        """The callback of each call that has not ended."""
         self.cancelled: dict[int, None] = {}
-        """The calls that were cancelled and have not ended, in order. An alarm watches one of them at a time."""
+        """The calls that were cancelled and have not ended, as an ordered set."""
         self.timed_out: set[int] = set()
+        """The calls that are cancelled because of their timeouts."""
         self.is_watched = False
+        """Whether an alarm is set for one of the cancelled calls."""
 
 
 class SharedSlots:
@@ -83,27 +100,32 @@ class SharedSlots:
         self._worker = worker
         self._clock = clock
         self._lock = threading.Lock()
-        self._open: dict[object, _Slot] = {}
-        """The loops that take further calls. A loop is closed when it leaves this dict."""
-        self._holding: dict[int, _Slot] = {}
-        """The loop of each call."""
+        self._open: dict[_LoopId, _Slot] = {}
+        """The slots whose loops take further calls. A loop is closed when it leaves this dict."""
+        self._slot_of: dict[int, _Slot] = {}
+        """The slot of each call, by its key."""
 
     def start(self, key: int, call: BoundCall, done: Done) -> None:
         """Run `call()` on the loop of its slot, then `done(key, outcome)`."""
         runner = self._runner
-        if not isinstance(runner, ThreadRunner | ProcessRunner) and not getattr(runner, "in_threads", False):
+        can_run_loop = isinstance(runner, ThreadRunner | ProcessRunner) or getattr(
+            runner, "in_threads", False
+        )
+        if not can_run_loop:
             done(key, self._failure(self._refusal()))
             return
-        # A process that was started before a module was reloaded would run the old code.
-        place = self._orders[key].slot, runner.environment() if isinstance(runner, ProcessRunner) else None
+        slot_number = self._orders[key].slot
+        environment = runner.environment() if isinstance(runner, ProcessRunner) else None
+        loop_id = _LoopId(slot_number, environment)
         with self._lock:
-            slot = self._open.get(place)
-            if slot is None:
-                slot = self._open[place] = _Slot(-key, place, self._new_loop(-key))
+            is_new = loop_id not in self._open
+            if is_new:
+                self._open[loop_id] = self._new_slot(loop_id, first_call=key)
+            slot = self._open[loop_id]
             slot.calls[key] = done
-            self._holding[key] = slot
+            self._slot_of[key] = slot
             slot.loop.start(key, call)
-        if slot.key == -key:
+        if is_new:
             self._launch(slot)
 
     def abandon(self, key: int) -> bool:
@@ -113,7 +135,7 @@ class SharedSlots:
     def replace(self, key: int) -> str | None:
         """Cancel a call. The others on its loop continue."""
         with self._lock:
-            slot = self._holding.get(key)
+            slot = self._slot_of.get(key)
             if slot is None or key in slot.cancelled:
                 return None
             slot.cancelled[key] = None
@@ -124,34 +146,40 @@ class SharedSlots:
 
     def loop_key(self, key: int) -> int | None:
         """Return the key that the loop of a call has in the worker's runner, or None if it has no such call."""
-        return None if (slot := self._holding.get(key)) is None else slot.key
+        slot = self._slot_of.get(key)
+        return None if slot is None else slot.runner_key
 
     def note_timeout(self, key: int) -> None:
-        """Record that a call is about to be cancelled without the user's request, so that it warns if it goes on."""
+        """Record that a call is about to be cancelled because of its timeout. A warning is logged if it keeps running."""
         with self._lock:
-            if (slot := self._holding.get(key)) is not None:
+            if (slot := self._slot_of.get(key)) is not None:
                 slot.timed_out.add(key)
 
     def lend(self, key: int) -> None:
-        """Let the runner start another call beside the loop of one that waits for a run."""
-        if (slot := self._holding.get(key)) is not None:
-            self._runner.replace(slot.key)
+        """Free the runner's thread for other work, because a call on this loop is waiting for a run."""
+        if (slot := self._slot_of.get(key)) is not None:
+            self._runner.replace(slot.runner_key)
 
     def close(self, timeout_secs: float) -> list[str]:
         """Cancel all calls. Closing the worker's runner waits for the loops."""
         with self._lock:
-            holding = dict(self._holding)
-        for key, slot in holding.items():
+            slot_of = dict(self._slot_of)
+        for key, slot in slot_of.items():
             slot.loop.cancel(key)
         with self._lock:
-            for slot in set(holding.values()):
+            for slot in set(slot_of.values()):
                 self._retire(slot)
         return []
 
-    def _new_loop(self, key: int) -> SharedLoop | ProcessLoop:
+    def _new_slot(self, loop_id: _LoopId, first_call: int) -> _Slot:
+        # The runner knows its other calls by their attempts, which are positive, so this key is unique there.
+        runner_key = -first_call
+        loop: SharedLoop | ProcessLoop
         if isinstance(self._runner, ProcessRunner):
-            return ProcessLoop(self._runner, key, self._call_ended, self._clock, self._receive)
-        return SharedLoop(self._call_ended, self._clock)
+            loop = ProcessLoop(self._runner, runner_key, self._call_ended, self._clock, self._receive)
+        else:
+            loop = SharedLoop(self._call_ended, self._clock)
+        return _Slot(loop_id, runner_key, loop)
 
     def _launch(self, slot: _Slot) -> None:
         ended = functools.partial(self._loop_ended, slot)
@@ -159,13 +187,13 @@ class SharedSlots:
             if isinstance(slot.loop, ProcessLoop):
                 slot.loop.launch(ended)
             else:
-                self._runner.start(slot.key, functools.partial(_run_in_thread, slot.loop), ended)
+                self._runner.start(slot.runner_key, functools.partial(_run_in_thread, slot.loop), ended)
         except Exception as error:
-            ended(slot.key, self._failure(error))
+            ended(slot.runner_key, self._failure(error))
 
     def _call_ended(self, key: int, outcome: CallOutcome) -> None:
         with self._lock:
-            slot = self._holding.pop(key, None)
+            slot = self._slot_of.pop(key, None)
             if slot is None:  # it was reported when its loop ended
                 return
             done = slot.calls.pop(key)
@@ -190,33 +218,37 @@ class SharedSlots:
 
     def _retire(self, slot: _Slot) -> None:
         """Close a loop, so that further calls of its slot get a new one. The caller holds the lock."""
-        if self._open.get(slot.place) is slot:
-            del self._open[slot.place]
+        if self._open.get(slot.loop_id) is slot:
+            del self._open[slot.loop_id]
             slot.loop.close()
 
     def _watch(self, slot: _Slot) -> None:
+        """Set an alarm for the oldest cancelled call of a slot, if there is one. The caller holds the lock."""
         slot.is_watched = bool(slot.cancelled)
         if slot.is_watched:
             key = next(iter(slot.cancelled))
             self._alarms.set(lambda: self._alarms.aside(self._check, slot, key), CLEANUP_SECS)
 
     def _check(self, slot: _Slot, key: int) -> None:
-        """Give up a loop on which a cancelled call keeps running: it blocks, or ignores the cancellation."""
+        """Abandon a loop if a cancelled call is still running on it, because it blocks or ignores the cancellation."""
         with self._lock:
             if key not in slot.cancelled:
                 self._watch(slot)
                 return
             self._retire(slot)
             has_timed_out = key in slot.timed_out
-        if (thread := self._runner.replace(slot.key)) is not None and has_timed_out:
-            fact = "a task with concurrency= was given up but still runs in %s: it blocks or ignores CancelledError"
+        thread = self._runner.replace(slot.runner_key)
+        if thread is not None and has_timed_out:
+            fact = "a task with concurrency= timed out, but is still running in %s: it blocks or ignores CancelledError"
             _log.warning(fact, thread, extra={"node": self._worker})
-        # Their timeouts have not begun, so they would wait for as long as the loop is blocked.
-        for queued in slot.loop.withdraw() if isinstance(slot.loop, SharedLoop) else ():
-            self._call_ended(queued, self._failure(OrderReturned()))
+        if isinstance(slot.loop, SharedLoop):
+            # Return the unstarted calls. Their timeouts have not begun, so they would wait as long as the loop is blocked.
+            for unstarted in slot.loop.withdraw():
+                self._call_ended(unstarted, self._failure(OrderReturned()))
 
     def _failure(self, error: BaseException) -> CallOutcome:
-        return CallOutcome(None, error, now := self._clock(), now)
+        now = self._clock()
+        return CallOutcome(None, error, now, now)
 
     def _refusal(self) -> InvalidConfig:
         return InvalidConfig(
@@ -227,7 +259,7 @@ class SharedSlots:
 
 
 def _run_in_thread(loop: SharedLoop) -> None:
-    """Run a loop. In a worker's process, its memory must not be taken for that of a task in another slot."""
+    """Run a loop. In a worker's process, tell the memory meter, which would otherwise blame a task in another slot."""
     meter = peak_meter() if captured_output.is_worker_process() else None
     if meter is not None:
         meter.enter()

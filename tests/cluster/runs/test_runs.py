@@ -596,16 +596,20 @@ def test_the_functions_of_a_cancelled_run_go_on_without_a_warning(caplog):
         assert len(run.cancel().still_running) == 4
         gate.set()
         until(lambda: "Abandoned" not in cluster.diagnose())
-    assert "still runs in" not in caplog.text
+    assert "still running in" not in caplog.text
 
 
-def test_the_functions_that_go_on_after_their_timeouts_are_warned_of_once(caplog):
+def test_calls_that_keep_running_after_their_timeouts_cause_one_warning(caplog):
     gate = threading.Event()
     with af.Cluster(masters=1, workers=1) as cluster:
         cluster.map(lambda _: gate.wait(SOON), range(4), timeout=0.01, retries=0).wait(SOON)
-        until(lambda: "still runs in" in caplog.text)
+        until(lambda: "timed out, but is still running in" in caplog.text)
         assert (
-            sum("still runs in" in each.message for each in caplog.records if each.levelname == "WARNING")
+            sum(
+                "timed out, but is still running in" in each.message
+                for each in caplog.records
+                if each.levelname == "WARNING"
+            )
             == 1
         )
         gate.set()
