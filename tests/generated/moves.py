@@ -12,6 +12,7 @@ from thresholds import shrink
 
 from agentflow.execution.admission.pool import ProcessPool
 from agentflow.execution.placement.choice import Choice
+from agentflow.execution.placement.function_placement import RunsOn
 
 routes = collections.defaultdict(str)
 """For each function of each run, "t" or "p" for every batch that ended on a thread or in a process. The gate's lock guards it."""
@@ -33,7 +34,7 @@ def alternate(pattern, *, waits):
 
     def note_ended(pool, key, *args):
         offer = pool._offers.get(key)
-        if offer and offer.placements[0].executor == "auto":
+        if offer and offer.placements[0].runs_on is RunsOn.EITHER:
             where = "t" if key in pool._line.running else "p"
             routes[offer.placements[0]] += where
             steps[offer.costs] += where == next_place(offer.costs)

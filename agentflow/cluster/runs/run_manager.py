@@ -659,7 +659,11 @@ class RunManager:
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
-        if run.done and run.placements and any(placement.is_captured for placement in run.placements.of_run):
+        if (
+            run.done
+            and run.placements
+            and any(placement.takes_snapshot for placement in run.placements.of_run)
+        ):
             self._renew_places(run)
         self._run_again(run, lost)
         return lost

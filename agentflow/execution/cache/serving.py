@@ -51,6 +51,7 @@ from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.unstored import CHANGES_COPY
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
@@ -381,10 +382,11 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
+        may_get_copies = placement is not None and placement.variables is not Variables.SHARED
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            may_have_copies=self._table.is_copy or bool(placement and placement.may_copy),
+            may_have_copies=self._table.is_copy or may_get_copies,
             uncacheable_reason=self._why_not_code(call, watches, secs),
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],

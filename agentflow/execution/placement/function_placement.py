@@ -1,10 +1,32 @@
-"""Where the functions of a run are called, and why."""
+"""Holds the two decisions about each function of a run: where its calls run, and which variables they see.
+
+`RunsOn` is the first decision and `Variables` the second. Both start from the function's `executor=`:
+
+    executor=      runs_on      variables
+    "threads"      THREADS      SHARED
+    "processes"    PROCESSES    COPIED
+    "auto"         EITHER       COPIED
+    none           BY_WORKER    SHARED, COPIED or BY_WORKER, as the executors of the workers require
+
+Only the decisions of "auto" change afterwards. For example, in `cluster.map(score, rows, executor="auto")`:
+
+- If `score` uses a global lock, which cannot be pickled, `placer` calls `share_variables` at submission. The placement
+  becomes THREADS and SHARED.
+- If a new process fails to import a module that `score` needs, the process pool calls `settle` during the run. The
+  placement becomes THREADS and stays COPIED, because earlier calls have had copies.
+- If nothing of the kind happens, it stays EITHER, and the pool decides for each batch.
+
+`placer` creates the placements of a workflow, and stores them as `Placements` in the workflow's `CallTable`. Workers,
+the process pool and `run.explain()` read them there. A call's *position* is its index in that table, and an *order* is
+the masters' instruction to a worker to run one task.
+"""
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,94 +34,201 @@ from agentflow.core.control.commands import CALLS, SubmitRun
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
-from agentflow.execution.placement.choice import Job
+from agentflow.execution.placement.choice import Choice, Job
+from agentflow.execution.placement.contents import CallContents
 from agentflow.execution.placement.locations import Launch
 from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.execution.placement.thread_copies import ThreadCopies
 from agentflow.ids import AttemptId
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
 
+PROCESS_BATCH_GROWTH: Final = 64
 LONGEST_BATCH_SECS: Final = 1.0
+"""`Rules.growth` and `Rules.longest_secs` for processes, where a batch costs more to start than on a thread."""
 
-SMALL_ARGUMENT_BYTES: Final = 1 << 14
+SMALL_ARGUMENT_BYTES: Final = 16 * 1024
 """Calls with larger arguments get no long batches, because a process holds all arguments of a batch at once."""
 
 
-@dataclass(eq=False)
+class RunsOn(enum.Enum):
+    """Where the next calls of a function run. Each value is the `executor=` that starts in that state."""
+
+    THREADS = "threads"
+    PROCESSES = "processes"
+    EITHER = "auto"
+    """The process pool decides for each batch, from measurements; see `choice`."""
+    BY_WORKER = None
+    """No `executor=` applies, so each call uses the executor of the worker that gets it."""
+
+
+class Variables(enum.Enum):
+    """Which globals and closure variables the calls of a function see."""
+
+    SHARED = enum.auto()
+    """The program's own. After a call has run `seen.append(x)`, the program finds `x` in `seen`."""
+    COPIED = enum.auto()
+    """Copies, on a thread as in a process. The program's `seen` stays empty."""
+    BY_WORKER = enum.auto()
+    """The program's own on the workers that have threads, and copies on the others."""
+
+
+class Capture(NamedTuple):
+    """The result of pickling a function and searching the arguments of its calls."""
+
+    contents: CallContents
+    constants: Constants
+    snapshot: Snapshot | None
+    """None if there is nothing to copy, as for a function that a process can import."""
+
+
+class Needs(NamedTuple):
+    """What the calls of "auto" need besides their snapshot, to behave alike on threads and in processes."""
+
+    imports: Sequence[str] = ()
+    """The modules that a process must be able to import."""
+    module_variables: Sequence[tuple[str, str]] = ()
+    """The variables of the user's imported modules, as (module, name). A process must have the program's values."""
+    class_copies: bool = False
+    """Whether each thread needs its own copies of the program's classes, because they hold data."""
+
+
+@dataclass(eq=False, kw_only=True)
 class FunctionPlacement:
-    """The calls of one function in a run. The gate's lock guards the counts; other fields change in one assignment."""
+    """The decisions for the calls of one function in a run, and the snapshot that goes with them.
+
+    Any thread may read the fields without a lock. Only the methods of this class assign them.
+    """
+
+    # --- Fixed at submission --------------------------------------------------------------------------------
 
     name: str
     function: object
-    """Equal for the same code in any run."""
+    """A key that is equal for the same code in any run. The pool keeps its measurements under it."""
     positions: Sequence[int]
     asked: str | None
-    """Their `executor=`, or else the cluster's "auto"."""
-    executor: str | None
-    """Either "threads" or "processes", "auto" if that depends on measurements, or None if it is left to their worker."""
+    """The `executor=` of the calls, or "auto" if they have none and that is the cluster's executor."""
+    has_local_processes: bool
+    """Whether some call may go to another process on this machine. Other machines cannot read a snapshot's files."""
+
+    # --- The decisions; see `settle` and `share_variables` --------------------------------------------------
+
+    runs_on: RunsOn
+    variables: Variables
+    why: str
+    """The reason for `runs_on`. It completes the sentence "The calls ran on threads, because ..."."""
+
+    # --- What was found in the calls; see `set_needs`, `set_snapshot` and `drop_snapshot` -------------------
+
     job: Job
-    may_copy: bool
-    may_share: bool
-    """Whether a call may get copies of the program's variables, and whether one may get the variables themselves."""
-    is_captured: bool
-    """Whether it gets a snapshot, provided that it has code which cannot be imported."""
-    why: str = "executor= says so"
+    """The number and size of the calls, for the rule of `choice`."""
+    argument_bytes: float = 0.0
+    """The mean size of one call's arguments."""
+    needs: Needs = field(default_factory=Needs)
     snapshot: Snapshot | None = None
     thread_copies: ThreadCopies | None = None
-    """Set if its calls on threads have copies of the program's variables."""
+    """Set if a call that runs on a thread must use a copy of the snapshot."""
     constants: Constants = NO_CONSTANTS
-    """Those of the snapshot. They outlast it, because a result in a file refers to them when it is read."""
-    copies_classes: bool = False
-    """Whether its threads need copies of the program's classes too."""
+    """The objects that keep their identity in pickles. They outlast the snapshot: a stored result refers to them."""
     is_as_submitted: bool = False
-    """Whether every call has the variables of the submission. A retry takes them afresh."""
-    argument_bytes: float = 0.0
-    """For each call."""
-    modules: Sequence[tuple[str, str]] = ()
-    imports: Sequence[str] = ()
-    """See `SharedState.of_modules` and `SharedState.imports`."""
-    on_threads: int = 0
-    in_processes: int = 0
-    """The calls that have ended, while `executor` was "auto"."""
+    """Whether every call sees the variables as they were at submission, whatever the program has assigned since."""
+
+    # --- What has happened; see `note_measured` and `record_launch` -----------------------------------------
+
+    ended_on_threads: int = 0
+    ended_in_processes: int = 0
+    """These two count only the calls that ended while `runs_on` was EITHER."""
     launches: dict[AttemptId, Launch] = field(default_factory=dict)
-    """Where its batches went, by their first attempts. Any thread sets an entry, and readers take a copy."""
+    """Where each batch went, by its first attempt. Any thread may add an entry, so iterate over a copy."""
+
+    @property
+    def takes_snapshot(self) -> bool:
+        """Whether the function is pickled at submission, and again before a retry."""
+        return self.has_local_processes and self.variables is not Variables.SHARED
 
     @property
     def batch_key(self) -> tuple[object, ...]:
-        """What the calls of one batch must have in common."""
-        return self.asked, self.executor, self.may_share
+        """A key that is equal for functions whose calls can be in one batch, which runs on one thread or process."""
+        return self.asked, self.runs_on, self.variables is Variables.COPIED
 
-    def settle(self, executor: str, why: str) -> None:
-        """Run all further calls in one place."""
-        self.executor = executor
+    @property
+    def is_mostly_in_processes(self) -> bool:
+        """Whether `executor=` has taken most calls to processes."""
+        return self.runs_on is RunsOn.PROCESSES or self.ended_in_processes > self.ended_on_threads
+
+    def settle(self, runs_on: RunsOn, why: str) -> None:
+        """Run all further calls on threads, or all in processes. They see the same variables as before."""
+        self.runs_on = runs_on
         self.why = why
 
+    def share_variables(self, why: str) -> None:
+        """Run the calls on threads with the program's own variables. Call it only at submission or before a retry."""
+        self.settle(RunsOn.THREADS, why)
+        self.drop_snapshot()
+        self.variables = Variables.SHARED
+
+    def set_needs(self, needs: Needs) -> None:
+        """Record what the calls need. Call it before `set_snapshot`, which makes the threads' copies accordingly."""
+        self.needs = needs
+
+    def set_snapshot(self, capture: Capture, *, is_as_submitted: bool) -> None:
+        """Make the calls use a new snapshot."""
+        contents = capture.contents
+        snapshot = capture.snapshot
+        snapshot_bytes = snapshot.size_bytes if snapshot else 0
+        self.job = self.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
+        self.argument_bytes = contents.argument_bytes / len(self.positions)
+        self.constants = capture.constants
+        self.snapshot = snapshot
+        self.is_as_submitted = is_as_submitted
+        if snapshot and contents.objects and self.variables is Variables.COPIED:
+            self.thread_copies = ThreadCopies(
+                snapshot,
+                is_in_arguments=bool(contents.passed),
+                is_nested=contents.has_nested_code,
+                copies_classes=self.needs.class_copies,
+            )
+
     def drop_snapshot(self) -> None:
-        """Free the snapshot and its copies."""
+        """Free the snapshot and the threads' copies of it."""
         self.is_as_submitted = False
         self.snapshot = None
         self.thread_copies = None
 
-    @property
-    def is_mostly_in_processes(self) -> bool:
-        """Whether its option has taken most calls to processes."""
-        return self.executor == "processes" or self.in_processes > self.on_threads
+    def note_measured(self, calls: int, choice: Choice, *, is_on_thread: bool) -> None:
+        """Count calls that have ended, and keep the pool's latest choice as the reason. Hold the admission gate's lock."""
+        if is_on_thread:
+            self.ended_on_threads += calls
+        else:
+            self.ended_in_processes += calls
+        # The last calls of a job are always few, so ALONE must not replace the reason that held for the others.
+        has_reason = self.why != Choice.UNMEASURED.value
+        keeps_reason = has_reason and choice is Choice.ALONE
+        if self.runs_on is RunsOn.EITHER and not keeps_reason:
+            self.why = choice.value
+
+    def record_launch(self, first_attempt: AttemptId, launch: Launch) -> None:
+        """Record where a batch has gone. If it moves later, the new entry replaces this one."""
+        self.launches[first_attempt] = launch
 
 
 @dataclass(eq=False)
 class Placements:
-    """The placements of one workflow. Any thread may read it."""
+    """The placements of one workflow's functions. Any thread may read it.
+
+    A run has several workflows if its tasks return further ones. Each of those has its own `Placements`.
+    """
 
     own: list[FunctionPlacement]
+    """The placements of this workflow."""
     by_position: Sequence[FunctionPlacement | None]
-    """Empty if all tasks have the same."""
+    """The placement of each task. It is empty if all tasks have `own[0]`, so that a long map needs no list."""
     cores: int
-    """Those of the machine."""
+    """The number of this machine's cores."""
     of_run: list[FunctionPlacement] = field(default_factory=list)
-    """Those of the submitted workflow and of all that its tasks have returned, which share this list."""
+    """The placements of all workflows of the run. Their `Placements` share this list."""
 
     def at(self, position: int) -> FunctionPlacement | None:
-        """Return the placement of a call; None for a task without a function."""
+        """Return the placement of a call, or None for a task that calls no function of the user."""
         return self.by_position[position] if self.by_position else self.own[0]
 
     def of(self, orders: Sequence[Order]) -> list[FunctionPlacement]:
@@ -108,35 +237,47 @@ class Placements:
             return []
         if not self.by_position:
             return self.own
-        return list(filter(None, dict.fromkeys(map(self.at, calls_of(orders)))))
+        distinct = dict.fromkeys(map(self.at, calls_of(orders)))
+        return [placement for placement in distinct if placement is not None]
 
     def constants_of(self, orders: Sequence[Order]) -> Constants:
-        """Return the constants of a batch's functions. The task that joins the chunks of a map has those of all."""
-        return Constants.union(placement.constants for placement in self.of(orders) or self.own)
+        """Return the constants of a batch's functions."""
+        # The task that joins the chunks of a map has no placement, and may get the results of any function.
+        placements = self.of(orders) or self.own
+        return Constants.union(placement.constants for placement in placements)
 
     def rules_for(self, run: SubmitRun) -> Rules:
-        """Return the rules by which the masters should batch the calls."""
+        """Return the rules by which the masters should batch the calls. The run's own rules suit threads."""
         if len({placement.batch_key for placement in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
         placement = self.own[0]
-        may_use_processes = placement.is_as_submitted and placement.executor != "threads"
+        may_use_processes = placement.is_as_submitted and placement.runs_on is not RunsOn.THREADS
         if not may_use_processes or any(run.dependencies):
             return run.rules
-        # A batch costs more in a process than on a thread, and there are only as many processes as cores.
-        rules = replace(run.rules, growth=64, cores=self.cores)
+        # Independent calls in processes get larger batches, which are divided among the cores instead of the slots.
+        rules = replace(run.rules, growth=PROCESS_BATCH_GROWTH, cores=self.cores)
         if placement.asked:
-            # The pool has fewer processes than the workers have slots, so idle slots cost nothing.
+            # Batch from the first measured call on, even if that leaves slots idle: the pool has fewer processes than
+            # the workers have slots.
             rules = replace(rules, trusted_count=1)
         if placement.argument_bytes < SMALL_ARGUMENT_BYTES:
             rules = replace(rules, longest_secs=LONGEST_BATCH_SECS)
         return rules
 
     def count_alike(self, orders: Sequence[Order]) -> int:
-        """Return how many of the first orders of a batch can run together."""
-        if not (self.by_position and any(placement.asked for placement in self.of(orders))):
+        """Return how many orders at the start of a batch can run together. The worker returns the rest to the masters.
+
+        For example, a batch has calls of `parse, parse, save, parse`. If both functions began as EITHER, and `save`
+        has since been settled on threads, the answer is 2.
+        """
+        may_differ = bool(self.by_position) and any(placement.asked for placement in self.of(orders))
+        if not may_differ:
             return len(orders)
-        keys = [placement and placement.batch_key for placement in map(self.at, calls_of(orders))]
-        return next((at for at, key in enumerate(keys) if key != keys[0]), len(keys))
+        keys = [placement.batch_key if placement else None for placement in map(self.at, calls_of(orders))]
+        for count, key in enumerate(keys):
+            if key != keys[0]:
+                return count
+        return len(keys)
 
     def close(self) -> None:
         """Free the snapshots, because the run has ended."""

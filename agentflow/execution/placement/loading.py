@@ -38,8 +38,8 @@ def start_early(runners: Sequence[ProcessRunner]) -> None:
 def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
     """Return the call for the process."""
     snapshots = [snapshot.around(None) for placement in placements if (snapshot := placement.snapshot)]
-    imports = [name for placement in placements for name in placement.imports]
-    variables = (variable for placement in placements for variable in placement.modules)
+    imports = [name for placement in placements for name in placement.needs.imports]
+    variables = (variable for placement in placements for variable in placement.needs.module_variables)
     return functools.partial(_load, snapshots, imports, ambient_of(variables))
 
 

@@ -1,4 +1,13 @@
-"""Gives each function of a submission its place, and takes its snapshot.
+"""Creates the `FunctionPlacement` of each function of a submitted workflow, and takes the function's snapshot.
+
+A cluster whose workers are in this process calls `Placer.place` on the submitting thread. A worker calls it for a
+workflow that a task has returned. It takes four steps:
+
+1. Group the calls by their function and options. Each group gets one placement.
+2. Check the group's `executor=`, and derive from it where the calls run and which variables they see.
+3. If calls may go to another process on this machine, pickle the function with its variables: that is the *snapshot*.
+4. For `executor="auto"`, look for a reason why only threads or only processes will do. Without one, the process pool
+   decides later, from measurements.
 
 Invariant: whether the calls of `executor="auto"` see the program's variables or copies is settled here, before any runs.
 """
@@ -20,14 +29,21 @@ from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.contents import CallContents, is_sent_by_value
-from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
+from agentflow.execution.placement.function_placement import (
+    Capture,
+    FunctionPlacement,
+    Needs,
+    Placements,
+    RunsOn,
+    Variables,
+)
 from agentflow.execution.placement.sharing import SharedState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
-from agentflow.execution.placement.thread_copies import ThreadCopies
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import CallTable, options_at
 from agentflow.execution.submission.definitions import functions_in
+from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.choose import stays_in_process, stays_on_machine
 from agentflow.executors.spawning import core_count, has_gil
@@ -37,12 +53,12 @@ from agentflow.serialization.pickling import forget_kept_caches, is_picklable
 
 
 class Placer:
-    """Placements the runs of a cluster whose workers are in this process. Any thread may submit.
+    """Creates the placements for one cluster. Any thread may use it.
 
     Parameters
     ----------
     executors_for : callable
-        Returns the executors of the workers that can take a task with some options, or with None of all workers.
+        Returns the executors of the workers that can take a task with the given options, or of all workers for None.
     new_path : callable
         Returns an unused path for a temporary file.
     """
@@ -54,7 +70,7 @@ class Placer:
         self._blobs = Blobs(new_path)
         self._cores = core_count()
         self._latest_files: list[TemporaryValue] = []
-        """They outlast their run, so that the next need not write the same variables again."""
+        """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
 
     @property
     def may_move_calls(self) -> bool:
@@ -62,188 +78,255 @@ class Placer:
         return not self._why_threads((), TaskOptions())
 
     def place(self, run: SubmitRun | Grown, table: CallTable, parent: Placements | None = None) -> None:
-        """Set the `placements` of a table, or raise if an option cannot be honoured."""
+        """Set `table.placements`, or raise if an `executor=` cannot be honoured.
+
+        For a workflow that a task has returned, `run` is a `Grown`, and `parent` has the placements of that task's
+        workflow. If no call has an `executor=` and all workers have threads, there is nothing to decide.
+        """
         if not table.executors and all(map(stays_in_process, self._executors_for(None))):
             return
-        classes: dict[int, type] = {}
+        earlier_classes: dict[int, type] = {}
         own = [
-            self._new_place(run, table, positions, classes)
+            self._new_placement(run, table, positions, earlier_classes)
             for positions in _group_calls(run, table)
-            # The user knows of no task that joins the chunks of a map.
-            if table.calls[positions[0]] is not None and not run.ids[positions[0]].endswith(JOINED_SUFFIX)
+            if _calls_users_function(run, table, positions[0])
         ]
         if not own:
             return
-        by_position: list[FunctionPlacement | None] = []
-        if len(own[0].positions) < len(table.calls):
-            known = {at: placement for placement in own for at in placement.positions}
-            by_position = list(map(known.get, range(len(table.calls))))
-        table.placements = Placements(own, by_position, self._cores, parent.of_run if parent else [])
-        table.placements.of_run += own
+        of_run: list[FunctionPlacement] = parent.of_run if parent else []
+        of_run.extend(own)
+        table.placements = Placements(own, _by_position(own, len(table.calls)), self._cores, of_run)
 
     def renew(self, table: CallTable) -> None:
-        """Take the snapshots afresh, before tasks run again."""
-        classes: dict[int, type] = {}
-        for placement in table.placements.own if table.placements else ():
-            placement.is_as_submitted = False
-            if placement.is_captured and (contents := self._capture(placement, table, classes)) is not None:
-                _give_thread_copies(placement, contents)
+        """Take new snapshots before tasks run again, because the user may have corrected a global or a helper."""
+        if table.placements is None:
+            return
+        earlier_classes: dict[int, type] = {}
+        for placement in table.placements.own:
+            if not placement.takes_snapshot:
+                continue
+            placement.drop_snapshot()
+            capture = self._capture(placement, table, earlier_classes)
+            if capture is not None:
+                placement.set_snapshot(capture, is_as_submitted=False)
 
     def close(self) -> None:
-        """Free what the threads' copies of memoized functions have remembered, as the end of a process does."""
+        """Free the caches of the threads' copies of memoized functions, as the end of a process does for its copies."""
         forget_kept_caches()
 
-    def _new_place(
-        self, run: SubmitRun | Grown, table: CallTable, positions: Sequence[int], classes: dict[int, type]
+    def _new_placement(
+        self,
+        run: SubmitRun | Grown,
+        table: CallTable,
+        positions: Sequence[int],
+        earlier_classes: dict[int, type],
     ) -> FunctionPlacement:
+        """Take steps 2 to 4 for one group of calls. Its first call stands for all."""
         first = positions[0]
-        call = table.calls[first]
-        options = options_at(run, first)
-        assert call is not None, "the caller has checked"
         name = run.function_names[run.functions[first] if run.functions else 0]
-        executors = self._executors_for(options)
-        if asked := table.executors[first] if table.executors else None:
-            _check_option(name, asked, options, executors)
-        elif "auto" in executors:
+        options = options_at(run, first)
+        worker_executors = self._executors_for(options)
+        asked = table.executors[first] if table.executors else None
+        if asked:
+            _check_option(name, asked, options, worker_executors)
+        elif "auto" in worker_executors:
             asked = "auto"
-        candidates = [asked] if asked else executors
-        sending = [executor for executor in candidates if not stays_in_process(executor)]
-        # Steps that each need the one before leave no work for a second process.
-        is_chain = len(positions) > 1 and positions[-2] in run.dependencies[positions[-1]]
-        is_serial = is_chain or (options.cap and options.cap.count == 1)
-        is_batched = not (options.cap or options.resources) and len(table.calls) > 1
-        fn = unwrapped(call.fn)
-        has_threads = len(sending) < len(executors) or not sending
+
+        executors = [asked] if asked else worker_executors
+        copying_executors = [executor for executor in executors if not stays_in_process(executor)]
         placement = FunctionPlacement(
             name=name,
-            function=(name_of(fn), getattr(fn, "__code__", None)),
+            function=_function_key(table.calls[first]),
             positions=positions,
             asked=asked,
-            executor=asked,
-            job=Job(1 if is_serial else len(positions), is_batched=is_batched),
-            may_copy=bool(sending),
-            may_share=asked == "threads" if asked else has_threads,
-            is_captured=any(map(stays_on_machine, sending)),
+            has_local_processes=any(map(stays_on_machine, copying_executors)),
+            runs_on=RunsOn(asked),
+            variables=_variables_under(executors),
+            why=Choice.UNMEASURED.value if asked == "auto" else "executor= says so",
+            job=_job_of(run, table, positions, options),
         )
-        if placement.is_captured and (contents := self._capture(placement, table, classes)) is not None:
-            if asked == "auto":
-                self._examine(placement, contents, table, options)
-            _give_thread_copies(placement, contents)
-            placement.is_as_submitted = not placement.may_share and all(map(stays_on_machine, sending))
-        if asked == "auto" and placement.may_copy and all(executor == "processes" for executor in executors):
-            placement.settle("processes", "their workers have only processes")
+        if not placement.takes_snapshot:
+            return placement
+
+        capture = self._capture(placement, table, earlier_classes)
+        if capture is None:
+            return placement
+        if asked == "auto":
+            self._prepare_auto(placement, capture, table.settings.initializer, options)
+            # Workers with processes use threads only for the calls that must have the program's own variables.
+            has_only_processes = all(executor == "processes" for executor in worker_executors)
+            if has_only_processes and placement.variables is Variables.COPIED:
+                placement.settle(RunsOn.PROCESSES, "their workers have only processes")
+        else:
+            # A worker's thread, or another machine, gets the variables as they are when its call starts.
+            all_use_snapshot = placement.variables is Variables.COPIED and all(
+                map(stays_on_machine, executors)
+            )
+            placement.set_snapshot(capture, is_as_submitted=all_use_snapshot)
         return placement
 
-    def _capture(
-        self, placement: FunctionPlacement, table: CallTable, classes: dict[int, type]
-    ) -> CallContents | None:
-        """Take the snapshot of a placement. Return what its calls contain, or None if they cannot be sent.
+    # --- Step 3: the snapshot -------------------------------------------------------------------------------
 
-        `classes` collects those of a workflow's functions, because later ones may get their instances as results.
+    def _capture(
+        self, placement: FunctionPlacement, table: CallTable, earlier_classes: dict[int, type]
+    ) -> Capture | None:
+        """Pickle the function of a placement. If that fails, apply `_handle_unpicklable` and return None.
+
+        `earlier_classes` has the program's classes that the workflow's earlier functions use, by `id`, and gains those
+        of this function. In `fit(load())`, `fit` may get an instance of a class that only `load` names.
         """
         has_all_calls = len(placement.positions) == len(table.calls)
         calls: Any = table.calls if has_all_calls else table.calls_at([*placement.positions])
-        is_auto = placement.asked == "auto"
-        contents = CallContents(is_strict=is_auto)
-        placement.drop_snapshot()
         try:
-            contents.add_calls(calls)
-            if calls[-1].has_handles:
-                contents.passed |= classes
-            if is_auto:
-                namespaces = namespaces_in(contents.objects)
-                contents.namespaces = {cls for cls in namespaces if id(cls) not in contents.passed}
-            # A thread keeps its copy, so a process does too: a table that the calls fill as a memo stays filled.
-            is_kept = is_auto and len(calls) > 1
-            constants = constants_in(calls[:1])
-            is_needed = contents.objects or constants
-            snapshot = Snapshot(contents, constants, self._blobs, is_kept=is_kept) if is_needed else None
-            if snapshot and is_auto and contents.has_objects:
-                snapshot.check()
+            capture = self._pickle(calls, earlier_classes, is_auto=placement.asked == "auto")
         except Exception as error:  # a class's own `__reduce__` may raise anything
-            if is_auto:
-                _share_variables(placement, f"{_culprit(calls[0], error)} cannot be sent to a process")
-            elif placement.asked:
-                culprit = _culprit(calls[0], error)
-                raise Unpicklable(
-                    f'{placement.name} was not submitted: executor="processes" needs to pickle {culprit}, which fails '
-                    f'({type(error).__name__}: {error}); {CREATE_IN_TASK}, or write executor="threads"',
-                    culprit=culprit,
-                ) from None
-            return None  # without an option, each call that goes to a process reports it
+            _handle_unpicklable(placement, calls[0], error)
+            return None
+        contents = capture.contents
         if contents.incomplete:
             warn_of_results(
                 f"{placement.name} uses {contents.incomplete}, so the calls in processes do not see it; "
                 f'{CREATE_IN_TASK}, or write executor="threads"'
             )
-        classes |= {key: code for key, code in contents.code.items() if _has_copied_methods(code)}
-        if snapshot and snapshot.files:
-            self._latest_files = snapshot.files
-        placement.snapshot = snapshot
-        placement.constants = constants
-        placement.argument_bytes = contents.argument_bytes / len(calls)
-        snapshot_bytes = snapshot.size_bytes if snapshot else 0
-        placement.job = placement.job._replace(shared_bytes=contents.argument_bytes + snapshot_bytes)
-        return contents
+        earlier_classes |= {key: code for key, code in contents.code.items() if _is_class_with_methods(code)}
+        if capture.snapshot and capture.snapshot.files:
+            self._latest_files = capture.snapshot.files
+        return capture
 
-    def _examine(
-        self, placement: FunctionPlacement, contents: CallContents, table: CallTable, options: TaskOptions
+    def _pickle(self, calls: Sequence[Call], earlier_classes: dict[int, type], *, is_auto: bool) -> Capture:
+        """Search some calls and take their snapshot, or raise.
+
+        It is stricter for "auto", which can still stay on threads, and must find out now whether it has to.
+        """
+        contents = CallContents(is_strict=is_auto)
+        contents.add_calls(calls)
+        takes_results = calls[-1].has_handles
+        if takes_results:
+            contents.passed |= earlier_classes
+        if is_auto:
+            # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
+            settings_classes = namespaces_in(contents.objects)
+            contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
+        constants = constants_in(calls[:1])
+        if not contents.objects and not constants:
+            return Capture(contents, constants, snapshot=None)
+        # A thread keeps its copy between batches, so a process does too: a dict that the calls use as a memo stays filled.
+        is_kept = is_auto and len(calls) > 1
+        snapshot = Snapshot(contents, constants, self._blobs, is_kept=is_kept)
+        if is_auto and contents.has_objects:
+            snapshot.check()  # an object may be pickled without an error, and still fail to load
+        return Capture(contents, constants, snapshot)
+
+    # --- Step 4: what "auto" knows without measuring --------------------------------------------------------
+
+    def _prepare_auto(
+        self,
+        placement: FunctionPlacement,
+        capture: Capture,
+        initializer: Initializer | None,
+        options: TaskOptions,
     ) -> None:
-        """Settle the placement of "auto" if no measurement could change it."""
-        code = list(contents.code.values())
-        initializer = table.settings.initializer
+        """Give a placement of "auto" its snapshot, and settle it if no measurement could change where it runs.
+
+        The first case that applies decides:
+
+            case                                       example                           runs_on    variables
+            the initializer cannot be pickled          it uses a global lock             THREADS    SHARED
+            the calls only write to a module's data    `mylib.seen.append(x)`            THREADS    SHARED
+            coroutines need more than a snapshot       `concurrency=10`, `initializer=`  THREADS    SHARED
+            a thread cannot have its own copy          there is an `initializer=`        PROCESSES  COPIED
+            processes would not help                   the machine has one core          THREADS    COPIED
+            none of these                              `return x * rate`                 EITHER     COPIED
+        """
+        code = list(capture.contents.code.values())
         state = SharedState(code)
-        placement.why, placement.modules = Choice.UNMEASURED.value, state.of_modules()
-        placement.imports = [
-            *state.imports(),
-            *(module for module in contents.modules if module in sys.modules and not is_local(module)),
-        ]
-        class_state = state.of_classes()
-        placement.copies_classes = bool(class_state)
-        shared = "the variables of the initializer" if initializer else state.beyond_copies(class_state)
+        class_data = state.of_classes()
+        needs = Needs(
+            imports=[*state.imports(), *_loaded_libraries(capture.contents)],
+            module_variables=state.of_modules(),
+            class_copies=bool(class_data),
+        )
+        placement.set_needs(needs)
+        placement.set_snapshot(capture, is_as_submitted=True)
+
+        # This describes what only a process can have its own copy of, or is empty.
+        uncopyable = "the variables of the initializer" if initializer else state.beyond_copies(class_data)
+        shares_event_loop = bool(options.share)
         if initializer and not is_picklable(initializer):
-            _share_variables(placement, "the initializer cannot be sent to a process")
-        elif log := state.log_in_module():
-            _share_variables(placement, f"they write to `{log}` of an imported module")
-        elif (shared or class_state) and options.share:
-            _share_variables(placement, "they are coroutines on one event loop")
-        elif shared:
-            placement.settle("processes", f"threads cannot have their own copy of {shared}")
+            placement.share_variables("the initializer cannot be sent to a process")
+        elif written := state.log_in_module():
+            placement.share_variables(f"they write to `{written}` of an imported module")
+        elif shares_event_loop and (uncopyable or class_data):
+            placement.share_variables("they are coroutines on one event loop")
+        elif uncopyable:
+            placement.settle(RunsOn.PROCESSES, f"threads cannot have their own copy of {uncopyable}")
         elif why := self._why_threads(code, options):
-            placement.settle("threads", why)
+            placement.settle(RunsOn.THREADS, why)
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
+        """Return why processes would not help calls that use these functions and classes, or "" if they might."""
         if self._cores == 1:
             return "there is only one core"
         if not has_gil():
             return "this Python has no GIL"
         if options.locks or options.rate or options.share:
             return "they have a lock, a rate limit or a shared event loop"
-        loader = next((fn for fn in code if type(fn) is OncePerProcess), None)
-        return "" if loader is None else f"every process would have to call {name_of(loader)}() again"
+        for fn in code:
+            if type(fn) is OncePerProcess:
+                return f"every process would have to call {name_of(fn)}() again"
+        return ""
+
+
+# --- Step 1: groups of calls --------------------------------------------------------------------------------
 
 
 def _group_calls(run: SubmitRun | Grown, table: CallTable) -> Collection[Sequence[int]]:
-    """Group the positions of the calls that have the same function, and the same options for where it runs."""
-    kinds = list(map(_placement_key, run.options))
-    options = list(map(kinds.__getitem__, run.option_of))
-    columns = [column for column in (run.functions, options, table.executors) if len(set(column)) > 1]
-    if not columns:
+    """Group the positions of the calls that have the same function, `executor=`, and options for where they run.
+
+    The calls `load(a), load(b), fit(...), load(c, executor="threads")` give `[0, 1], [2], [3]`.
+    """
+    # The run stores each distinct set of options once, and `option_of` has the index of each call's set.
+    distinct_keys = list(map(_options_key, run.options))
+    option_keys = list(map(distinct_keys.__getitem__, run.option_of))
+    # Each column has one value for each call. In a map all values are equal, and the loop below is not needed.
+    columns = (run.functions, option_keys, table.executors)
+    varying = [column for column in columns if len(set(column)) > 1]
+    if not varying:
         return [range(len(table.calls))] if table.calls else []
     groups: dict[object, list[int]] = {}
-    for at, key in enumerate(zip(*columns, strict=True)):
-        groups.setdefault(key, []).append(at)
+    for position, key in enumerate(zip(*varying, strict=True)):
+        groups.setdefault(key, []).append(position)
     return groups.values()
 
 
-def _placement_key(options: TaskOptions) -> tuple[object, ...]:
+def _options_key(options: TaskOptions) -> tuple[object, ...]:
+    """Return the options that affect a placement. Calls that differ only in others, such as `retries=`, share one."""
     is_limited = bool(options.locks or options.rate)
-    return options.group, options.requires, options.cap, options.share, is_limited, *dict(options.resources)
+    resource_names = dict(options.resources).keys()
+    return options.group, options.requires, options.cap, options.share, is_limited, *resource_names
 
 
-def _check_option(name: str, asked: str, options: TaskOptions, executors: Collection[Any]) -> None:
+def _calls_users_function(run: SubmitRun | Grown, table: CallTable, position: int) -> bool:
+    """Return False for a task without a function, and for the one that agentflow adds to join the chunks of a map."""
+    return table.calls[position] is not None and not run.ids[position].endswith(JOINED_SUFFIX)
+
+
+def _by_position(placements: Sequence[FunctionPlacement], tasks: int) -> list[FunctionPlacement | None]:
+    """Return the value of `Placements.by_position` for a workflow with this many tasks."""
+    if len(placements[0].positions) == tasks:
+        return []
+    known = {position: placement for placement in placements for position in placement.positions}
+    return list(map(known.get, range(tasks)))
+
+
+# --- Step 2: the option -------------------------------------------------------------------------------------
+
+
+def _check_option(name: str, asked: str, options: TaskOptions, worker_executors: Collection[Any]) -> None:
+    """Raise unless every worker that may get the calls can honour their `executor=`."""
     refusal = f"{name} was not submitted: executor={asked!r} cannot be honoured, because"
-    for executor in executors:
+    has_concurrency = options.share and not options.share.is_implied
+    for executor in worker_executors:
         if executor not in ("auto", "threads", "processes"):
             raise InvalidConfig(
                 f"{refusal} the calls may go to a worker whose executor is {executor!r}; leave it out, or name a group= of "
@@ -251,7 +334,7 @@ def _check_option(name: str, asked: str, options: TaskOptions, executors: Collec
                 field="executor",
             )
         needs_pool = asked == "processes" and executor != "processes"
-        if needs_pool and options.share and not options.share.is_implied:
+        if needs_pool and has_concurrency:
             raise InvalidConfig(
                 f"{refusal} concurrency= needs a process that belongs to the worker; leave out one of the two, or use "
                 'af.Cluster(executor="processes")',
@@ -260,7 +343,7 @@ def _check_option(name: str, asked: str, options: TaskOptions, executors: Collec
 
 
 def fixed_executor(asked: str) -> InvalidConfig:
-    """Return the refusal of a call's option by a cluster whose workers are processes of their own."""
+    """Return the error with which a home, or a cluster on several machines, refuses an `executor=`. They have no `Placer`."""
     return InvalidConfig(
         f"executor={asked!r} cannot be honoured, so nothing was submitted: at a home or on several machines, each worker "
         "has one executor. Leave it out, and name the group= of workers that have the one you want",
@@ -268,31 +351,79 @@ def fixed_executor(asked: str) -> InvalidConfig:
     )
 
 
-def _share_variables(placement: FunctionPlacement, why: str) -> None:
-    """Run all calls on threads, with the program's own variables."""
-    placement.settle("threads", why)
-    placement.drop_snapshot()
-    placement.is_captured = False
-    placement.may_copy = False
-    placement.may_share = True
+def _variables_under(executors: Collection[Any]) -> Variables:
+    """Return which variables the calls see if they may go to any of these executors.
+
+    Examples
+    --------
+    >>> _variables_under(["threads"]).name
+    'SHARED'
+    >>> _variables_under(["auto"]).name, _variables_under(["processes", "ray"]).name
+    ('COPIED', 'COPIED')
+    >>> _variables_under(["threads", "processes"]).name
+    'BY_WORKER'
+    """
+    if all(map(stays_in_process, executors)):
+        return Variables.SHARED
+    if any(map(stays_in_process, executors)):
+        return Variables.BY_WORKER
+    return Variables.COPIED
 
 
-def _give_thread_copies(placement: FunctionPlacement, contents: CallContents) -> None:
-    if placement.snapshot and contents.objects and not placement.may_share:
-        placement.thread_copies = ThreadCopies(
-            placement.snapshot,
-            is_in_arguments=bool(contents.passed),
-            is_nested=contents.has_nested_code,
-            copies_classes=placement.copies_classes,
-        )
+def _function_key(call: Call | None) -> object:
+    """Return the value of `FunctionPlacement.function`."""
+    assert call is not None, "a task without a function gets no placement"
+    fn = unwrapped(call.fn)
+    return name_of(fn), getattr(fn, "__code__", None)
+
+
+def _job_of(run: SubmitRun | Grown, table: CallTable, positions: Sequence[int], options: TaskOptions) -> Job:
+    """Return how many of a group's calls can run side by side, and whether the masters will batch them."""
+    # In `step(step(step(x)))` each call needs the one before, which leaves no work for a second process. The last two
+    # calls stand for all.
+    is_chain = len(positions) > 1 and positions[-2] in run.dependencies[positions[-1]]
+    is_limited_to_one = options.cap and options.cap.count == 1
+    parallel_calls = 1 if is_chain or is_limited_to_one else len(positions)
+    is_batched = len(table.calls) > 1 and not options.cap and not options.resources
+    return Job(parallel_calls, is_batched=is_batched)
+
+
+# --- Helpers of steps 3 and 4 -------------------------------------------------------------------------------
+
+
+def _handle_unpicklable(placement: FunctionPlacement, call: Call, error: Exception) -> None:
+    """Keep the calls of "auto" on threads, and refuse those of "processes".
+
+    Without an `executor=` the submission goes on, and each call that is sent to a process reports the error.
+    """
+    if placement.asked == "auto":
+        placement.share_variables(f"{_culprit(call, error)} cannot be sent to a process")
+    elif placement.asked == "processes":
+        culprit = _culprit(call, error)
+        raise Unpicklable(
+            f'{placement.name} was not submitted: executor="processes" needs to pickle {culprit}, which fails '
+            f'({type(error).__name__}: {error}); {CREATE_IN_TASK}, or write executor="threads"',
+            culprit=culprit,
+        ) from None
 
 
 def _culprit(call: Call, error: Exception) -> str:
+    """Describe the part of a call that cannot be pickled. The function is searched before its arguments."""
     if isinstance(error, Unpicklable):
         return str(error.culprit)
-    whole = functools.partial(call.fn, *call.args, **call.kwargs)
-    return find_culprit(unwrapped(call.fn))[0] or find_culprit(whole)[0] or "an argument or a variable"
+    with_arguments = functools.partial(call.fn, *call.args, **call.kwargs)
+    for searched in (unwrapped(call.fn), with_arguments):
+        culprit = find_culprit(searched)[0]
+        if culprit:
+            return culprit
+    return "an argument or a variable"
 
 
-def _has_copied_methods(code: Any) -> bool:
+def _is_class_with_methods(code: Any) -> bool:
+    """Return whether this is a class with methods that a process cannot import, such as one defined in a notebook."""
     return isinstance(code, type) and is_sent_by_value(code) and bool(functions_in([code]))
+
+
+def _loaded_libraries(contents: CallContents) -> list[str]:
+    """List the installed modules that a process imports when it unpickles the calls."""
+    return [module for module in contents.modules if module in sys.modules and not is_local(module)]

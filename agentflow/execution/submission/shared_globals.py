@@ -22,6 +22,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
 from agentflow.execution.submission.definitions import (
     definitions_in,
@@ -129,7 +130,7 @@ class SharedGlobals:
         generators = code.generators if is_concurrent and not is_covered else {}
         # The other processes have copies of the variables, and their draws are not seen.
         placement = table.placement_at(at)
-        has_copies = not placement.may_share if placement else self._sends_functions()
+        has_copies = placement.variables is Variables.COPIED if placement else self._sends_functions()
         if has_copies:
             for name in filter(generators.get, generators):
                 warn(_DRAWN, name)

@@ -21,6 +21,7 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
+from agentflow.execution.placement.function_placement import RunsOn
 from agentflow.execution.task_context.output_hooks import follow_libraries
 from agentflow.execution.telemetry.losses import Losses, LossTable
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
@@ -278,7 +279,7 @@ class RunnerLauncher:
 
     def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
         first = work if isinstance(work, Order) else work[0]
-        return any(placement.executor == "threads" for placement in self.calls.placements_of([first]))
+        return any(placement.runs_on is RunsOn.THREADS for placement in self.calls.placements_of([first]))
 
     def expect_calls(self) -> None:
         """Patch on the submitting thread after a pause. The loop would swap the generators while that thread draws."""

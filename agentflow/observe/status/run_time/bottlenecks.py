@@ -17,6 +17,7 @@ from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.core.control.commands import INTERRUPTED
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
+from agentflow.execution.placement.function_placement import RunsOn, Variables
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.observe.explaining.findings import listed
 from agentflow.observe.status.run_time.measures import COMPUTING_SHARE, GIL_CORES, MORE_SLOTS, Measures
@@ -292,9 +293,9 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     placements = [
         each for each in (setting.placements.of_run if setting.placements else ()) if each.name in heavy
     ]
-    if any(each.executor in ("processes", "auto") for each in placements):
+    if any(each.runs_on in (RunsOn.PROCESSES, RunsOn.EITHER) for each in placements):
         return  # they are in processes, or their worker has weighed that
-    if any(each.asked == "auto" and each.may_share for each in placements):
+    if any(each.asked == "auto" and each.variables is Variables.SHARED for each in placements):
         remedy, change = "They would use more if the function could be sent to processes", ""
     yield Bottleneck("gil", saved - start_secs, fact, remedy, change)
 

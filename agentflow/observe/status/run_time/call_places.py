@@ -10,7 +10,7 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.execution.placement.choice import Choice
-from agentflow.execution.placement.function_placement import FunctionPlacement
+from agentflow.execution.placement.function_placement import FunctionPlacement, RunsOn
 from agentflow.execution.placement.locations import Location
 from agentflow.observe.status.run_time.measures import Measures
 
@@ -78,12 +78,12 @@ def _why(placement: FunctionPlacement, counts: Counter[Location]) -> str:
     on_threads, in_processes = counts[Location.THREAD], counts[Location.PROCESS]
     if not in_processes and placement.why == Choice.PROCESSES.value:
         return "because the processes were still starting or busy"
-    if not in_processes or placement.executor == "processes":
+    if not in_processes or placement.runs_on is RunsOn.PROCESSES:
         return f"because {placement.why}"
     if not on_threads:
         return f"because {Choice.PROCESSES.value}"
     # Calls may have tried a process before it was known that they wait, or have large results.
     suits_threads = placement.why in (Choice.WAITING.value, Choice.SHORT.value, Choice.LARGE.value)
-    if placement.executor == "threads" or (suits_threads and on_threads >= in_processes):
+    if placement.runs_on is RunsOn.THREADS or (suits_threads and on_threads >= in_processes):
         return f"and returned to threads because {placement.why}"
     return f"where they moved because {Choice.PROCESSES.value}"

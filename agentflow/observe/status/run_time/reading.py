@@ -11,7 +11,7 @@ from agentflow.backends.backend import BackendView
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
-from agentflow.execution.placement.function_placement import Placements
+from agentflow.execution.placement.function_placement import Placements, RunsOn
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
 from agentflow.observe.status.run_time.measures import Setting
@@ -70,7 +70,7 @@ def _with_options(setting: Setting, placements: Placements) -> Setting:
     if all(each.is_mostly_in_processes for each in placements.of_run):
         slots = min(setting.slots, core_count()) if setting.executor == "threads" else setting.slots
         return replace(setting, executor="processes", cores=core_count(), gils=0, slots=slots)
-    if all(each.executor == "threads" for each in placements.of_run):
+    if all(each.runs_on is RunsOn.THREADS for each in placements.of_run):
         return replace(setting, executor="threads", cores=core_count(), gils=int(has_gil()))
     return setting
 
