@@ -1,6 +1,9 @@
-"""Prepares processes, so that calls do not wait for imports or fail for them.
+"""Prepares processes, so that calls neither wait for imports nor fail because of them.
 
-The first ones start with their cluster, and `executor="auto"` tries a function in a process before it sends calls there.
+- A new cluster calls `start_early`, so that its first processes have imported agentflow when the first calls arrive.
+- Before `executor="auto"` sends a function's calls to a process, the process pool *loads* the function there: it runs
+  `loading_call` in the process, and passes the outcome to `why_not_loaded`. If that gives a reason, the calls stay on
+  threads. This happens, for example, if the program has assigned `mylib.RATE = 2`, while a new import of `mylib` has 1.
 """
 
 from __future__ import annotations
@@ -9,7 +12,7 @@ import functools
 import importlib
 import logging
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Final
 
 from agentflow.execution.cache.ambient import Ambient, ambient_mismatch, ambient_of
 from agentflow.execution.placement.function_placement import FunctionPlacement
@@ -20,11 +23,11 @@ from agentflow.executors.processes import ProcessRunner
 _log = logging.getLogger("agentflow")
 
 EARLY_PROCESSES: Final = 4
-"""So many start with a cluster. Each takes about 30 MB, so the others wait until a job needs them."""
+"""At most this many processes start with a cluster. Each takes about 30 MB, so the others wait until a job needs them."""
 
 
 def start_early(runners: Sequence[ProcessRunner]) -> None:
-    """Start a process for each of these, which imports what every batch needs."""
+    """Start a process for each runner. It imports this module, and with it everything that a batch needs."""
     try:
         for runner in runners:
             runner.start_idle_process(preload=__name__)
@@ -36,25 +39,42 @@ def start_early(runners: Sequence[ProcessRunner]) -> None:
 
 
 def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
-    """Return the call for the process."""
-    snapshots = [snapshot.around(None) for placement in placements if (snapshot := placement.snapshot)]
-    imports = [name for placement in placements for name in placement.needs.imports]
-    variables = (variable for placement in placements for variable in placement.needs.module_variables)
-    return functools.partial(_load, snapshots, imports, ambient_of(variables))
+    """Return a call that loads these functions in the process to which it is sent."""
+    snapshots = []
+    imports: list[str] = []
+    module_variables: list[tuple[str, str]] = []
+    for placement in placements:
+        snapshot = placement.snapshot  # read once, because another thread drops it when the run ends
+        if snapshot:
+            snapshots.append(snapshot.around(None))
+        imports += placement.needs.imports
+        module_variables += placement.needs.module_variables
+    return functools.partial(_load, snapshots, imports, ambient_of(module_variables))
 
 
-def _load(_unpickled: Any, imports: Sequence[str], modules: Sequence[Ambient]) -> str:
-    """Return the name of a module that differs from the program's, or ""."""
+def _load(_snapshots: object, imports: Sequence[str], program_modules: Sequence[Ambient]) -> str:
+    """Import modules in a process, and return the name of one that differs from the program's, or "".
+
+    The process has already loaded `_snapshots`, by unpickling this call. Each `Ambient` is the digest of some variables
+    of one module, as the program has them.
+    """
     prepare_process()
-    for name in (*imports, *(ambient.module for ambient in modules)):
+    for name in imports:
         importlib.import_module(name)
-    return next((ambient.module for ambient in modules if ambient_mismatch([ambient])), "")
+    for ambient in program_modules:
+        importlib.import_module(ambient.module)
+    # They are compared after all imports, since importing one module may change another.
+    for ambient in program_modules:
+        if ambient_mismatch([ambient]):
+            return ambient.module
+    return ""
 
 
 def why_not_loaded(outcome: CallOutcome) -> str:
-    """Return the reason to stay on threads, or ""."""
+    """Given the outcome of a `loading_call`, return why the calls must stay on threads, or "" if they need not."""
     if outcome.error is not None:
         return f"a process could not load them ({type(outcome.error).__name__}: {outcome.error})"
-    if outcome.value:
-        return f"a process would have other variables or code in the module {outcome.value}"
+    differing_module = outcome.value
+    if differing_module:
+        return f"a process would have other variables or code in the module {differing_module}"
     return ""

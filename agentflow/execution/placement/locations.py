@@ -1,4 +1,9 @@
-"""The record of where the attempts of a run were made. It has one entry for each batch, and lasts as long as the run."""
+"""Records where the calls of a run were made: on a thread, in a process, or in the user's executor.
+
+A worker creates a `Launch` when it starts a batch, and stores it in the function's placement, where it lasts as long as
+the run. `run.explain()`, `run.check()` and the hints on errors read it. There is one record for each function in a batch,
+and not one for each call, so that a long map needs little memory.
+"""
 
 from __future__ import annotations
 
@@ -12,23 +17,25 @@ from agentflow.ids import AttemptId
 
 
 class Location(enum.IntEnum):
-    """Where a worker of this program has made a call."""
+    """Where a worker has made a call. Reports list the locations in this order."""
 
     THREAD = enum.auto()
     PROCESS = enum.auto()
-    """One of agentflow's own."""
+    """A process that agentflow started."""
     EXECUTOR = enum.auto()
     """An executor that the user gave, other than a pool of threads."""
 
 
 class Launch(NamedTuple):
-    """The calls of one function in a batch: where they went, their attempts, and the positions of their tasks."""
+    """Where the calls of one function in one batch went."""
 
     location: Location
     attempts: Sequence[AttemptId]
     tasks: Sequence[int]
+    """For each attempt, the position of its task in the run."""
 
     @classmethod
     def of(cls, location: Location, orders: Sequence[Order]) -> Launch:
-        """Record some orders. For consecutive items of a map, both columns are ranges."""
-        return cls(location, *columns_of(orders, "attempt", "task"))
+        """Return the record of a batch's orders. For consecutive items of a map, `attempts` and `tasks` are ranges."""
+        attempts, tasks = columns_of(orders, "attempt", "task")
+        return cls(location, attempts, tasks)

@@ -1,9 +1,22 @@
-"""Gives each thread that runs calls of `executor="auto"` its own copy of their snapshot.
+"""Gives each thread that runs calls of `executor="auto"` its own copy of their function and its variables.
 
-A thread normally uses the program's own classes. If those have variables or data attributes, it has copies of the classes
-too, as a process does.
+A call then behaves on a thread as it would in a process. The copies are unpickled from the function's *snapshot*. The
+thread that is about to make a call passes it through `ThreadCopies.call_here`, which swaps the program's objects for that
+thread's copies.
 
-Invariant: the results and errors of the calls are of the program's classes.
+Classes are normally not copied. They are if they have data attributes, or methods that use globals:
+
+    class Tally:
+        count = 0
+
+    def work(x):
+        Tally.count += 1    # must not change the program's class, since it would not in a process
+        return Tally()
+
+The result of `work` is then an instance of the thread's copy of `Tally`, for which the program's `isinstance` would be
+false. So the worker makes such calls through `with_program_classes`, which converts what they return or raise.
+
+Invariant: the results and errors of the calls are of the program's classes, unless a result cannot be pickled.
 """
 
 from __future__ import annotations
@@ -29,26 +42,28 @@ from agentflow.serialization.pickling import pickler_with
 from agentflow.serialization.sent_classes import copying_classes, original_of
 
 _replacements: Final[ContextVar[Sequence[Any]]] = ContextVar("agentflow_replacements")
+"""While `_with_replaced` unpickles a value, the objects that its pickle refers to by number."""
 
 
 class _Copy(NamedTuple):
-    """One thread's objects, and its copies of classes by their definitions."""
+    """One thread's copy of a snapshot."""
 
-    shared: Loaded
+    loaded: Loaded
     classes: dict[str, type]
+    """The thread's copies of classes, by the id of their definition. It is empty unless classes are copied."""
 
 
 class ThreadCopies:
-    """The copies of one snapshot. Any thread may use it, and touches only its own copy.
+    """The copies of one snapshot. It needs no lock, because each thread touches only its own copy.
 
     Parameters
     ----------
     snapshot : Snapshot
-        The snapshot.
+        The pickled function.
     is_in_arguments : bool
-        Whether some arguments are objects of the snapshot.
+        Whether the arguments have objects of the snapshot, as in `apply(helper)` with a notebook's function `helper`.
     is_nested : bool
-        Whether some arguments contain such objects.
+        Whether such an object is inside an argument, as in `apply([helper])`. Finding it there takes a pickle.
     copies_classes : bool
         Whether each thread has its own copies of the program's classes.
     """
@@ -58,52 +73,60 @@ class ThreadCopies:
     ) -> None:
         self.copies_classes = copies_classes
         self._snapshot = snapshot
-        self._is_in_arguments = is_in_arguments or copies_classes
-        self._is_nested = is_nested or copies_classes
-        self._copies: dict[int, _Copy] = {}
+        # Any argument may be, or contain, an instance of a copied class.
+        self._swaps_arguments = is_in_arguments or copies_classes
+        self._searches_arguments = is_nested or copies_classes
+        self._by_thread: dict[int, _Copy] = {}
 
     def call_here(self, call: functools.partial[Any]) -> functools.partial[Any]:
-        """Return a call that has this thread's copies of the objects."""
+        """Return an equivalent call that uses the current thread's copies."""
         thread = threading.get_ident()
-        if (copy := self._copies.get(thread)) is None:
-            classes: dict[str, type] = {}
-            with self._loading(classes):
-                copy = self._copies[thread] = _Copy(self._snapshot.load(), classes)
-        copied: functools.partial[Any] = self._function(call, copy)
-        return copied
+        copy = self._by_thread.get(thread)
+        if copy is None:
+            copy = self._new_copy()
+            self._by_thread[thread] = copy
+        swapped: functools.partial[Any] = self._swap_callable(copy, call)
+        return swapped
 
-    def _loading(self, classes: dict[str, type]) -> contextlib.AbstractContextManager[None]:
-        return copying_classes(classes) if self.copies_classes else contextlib.nullcontext()
+    def _new_copy(self) -> _Copy:
+        classes: dict[str, type] = {}
+        if not self.copies_classes:
+            return _Copy(self._snapshot.load(), classes)
+        with copying_classes(classes):  # unpickling fills `classes`
+            return _Copy(self._snapshot.load(), classes)
 
-    def _function(self, fn: Any, copy: _Copy) -> Any:
+    def _swap_callable(self, copy: _Copy, fn: Any) -> Any:
+        """Rebuild the partials and agentflow's wrappers around the user's function, with the thread's copy inside."""
         if type(fn) is functools.partial:
             args = fn.args
             kwargs = fn.keywords
-            if self._is_in_arguments:
-                args = tuple([self._argument(value, copy) for value in args])
-                kwargs = {name: self._argument(value, copy) for name, value in kwargs.items()}
-            return functools.partial(self._function(fn.func, copy), *args, **kwargs)
+            if self._swaps_arguments:
+                args = tuple([self._swap_argument(copy, value) for value in args])
+                kwargs = {name: self._swap_argument(copy, value) for name, value in kwargs.items()}
+            return functools.partial(self._swap_callable(copy, fn.func), *args, **kwargs)
         if isinstance(fn, Wrapper):
-            wrapper = object.__new__(type(fn))  # `copy.copy` takes as long as a short call
-            vars(wrapper).update(vars(fn), fn=self._function(fn.fn, copy))
+            wrapper = object.__new__(type(fn))  # the standard `copy.copy` takes as long as a short call
+            vars(wrapper).update(vars(fn), fn=self._swap_callable(copy, fn.fn))
             return wrapper
-        return self._counterpart(copy, fn)
+        return self._swap_object(copy, fn)
 
-    def _argument(self, value: Any, copy: _Copy) -> Any:
-        if self._is_nested and type(value) not in IMMUTABLE:
-            return _with_replaced(value, functools.partial(self._counterpart, copy), self._snapshot.constants)
-        return self._counterpart(copy, value)
+    def _swap_argument(self, copy: _Copy, value: Any) -> Any:
+        """Return an argument in which the thread's copies replace the program's objects."""
+        if self._searches_arguments and type(value) not in IMMUTABLE:
+            return _with_replaced(value, functools.partial(self._swap_object, copy), self._snapshot.constants)
+        return self._swap_object(copy, value)
 
-    def _counterpart(self, copy: _Copy, obj: Any) -> Any:
-        """Return a thread's copy of an object, or the object itself if the snapshot lacks it."""
-        if not self.copies_classes:
-            return self._snapshot.copy_of(obj, copy.shared) if obj in self._snapshot else obj
-        if isinstance(obj, type):
+    def _swap_object(self, copy: _Copy, obj: Any) -> Any:
+        """Return the thread's copy of an object, or the object itself if the thread has none."""
+        if self.copies_classes and isinstance(obj, type):
             return next((cls for cls in copy.classes.values() if original_of(cls) is obj), obj)
         if obj not in self._snapshot:
             return obj
+        if not self.copies_classes:
+            return self._snapshot.copy_of(obj, copy.loaded)
+        # An object that only one call uses is unpickled now, and must get the same classes as the rest of the copy.
         with copying_classes(copy.classes):
-            return self._snapshot.copy_of(obj, copy.shared)
+            return self._snapshot.copy_of(obj, copy.loaded)
 
 
 def with_program_classes(constants: Constants, run: Callable[..., Any], *args: Any) -> Any:
@@ -125,30 +148,45 @@ async def _await_with_program_classes(constants: Constants, coroutine: Coroutine
 
 @contextlib.contextmanager
 def _errors_of_program_classes(constants: Constants) -> Iterator[None]:
+    """Raise an error of the block again, converted to the program's classes if it involves copies."""
     try:
         yield
     except BaseException as error:
-        contents = [(type(each), each.args, vars(each)) for each in chain_of(error)]
-        has_copies = any(original_of(kind) is not kind for kind, _, _ in contents)
-        if not has_copies and _with_replaced(contents, _original, constants) is contents:
+        if not _involves_copies(error, constants):
             raise
-        # It makes the round trip of an error from a process, which keeps its chain.
+        # Packing and unpacking, as for an error from a process, restores the original classes and keeps the chain.
         converted = unpack_exception(pack_exception(error))
     else:
         return
+    # Inside the `except` block, Python would make the unconverted error its `__context__`.
     raise converted
 
 
+def _involves_copies(error: BaseException, constants: Constants) -> bool:
+    """Return whether an error or one of its causes is of a copied class, or has one in its arguments or attributes."""
+    chain = list(chain_of(error))
+    if any(original_of(type(each)) is not type(each) for each in chain):
+        return True
+    parts = [(type(each), each.args, vars(each)) for each in chain]
+    return _with_replaced(parts, _original, constants) is not parts
+
+
 def _original(obj: Any) -> Any:
+    """Return the program's class for a copy of it, and any other object unchanged."""
     return original_of(obj) if isinstance(obj, type) else obj
 
 
 def _with_replaced(value: Any, replace: Callable[[Any], Any], constants: Constants) -> Any:
-    """Return a copy of a value in which objects are replaced, or the value itself if `replace` changes none."""
+    """Return a copy of a value with `replace(part)` for each part, or the value itself if `replace` changes none.
+
+    Pickle does the work, because it can take any object apart and rebuild it. A part that is to be replaced is pickled as
+    the call `_replacement(number)`, so unpickling puts the replacement itself there. `constants` keep their identity.
+    """
     replacements: list[Any] = []
 
     def reduce(obj: Any, usual: Callable[[Any], Any]) -> Any:
-        if (replacement := replace(obj)) is obj:
+        replacement = replace(obj)
+        if replacement is obj:
             return usual(obj)
         replacements.append(replacement)
         return _replacement, (len(replacements) - 1,)
@@ -158,7 +196,7 @@ def _with_replaced(value: Any, replace: Callable[[Any], Any], constants: Constan
 
     try:
         pickled, buffers = pickle_value(value, dumps)
-    except Exception:  # a result on threads need not be picklable, and may be the argument of another task
+    except Exception:  # values that stay on threads need not be picklable
         return value
     if not replacements:
         return value
