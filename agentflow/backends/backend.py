@@ -272,7 +272,7 @@ class Backend(BackendView, Protocol):
         """Decide where the calls of a submission run, or raise if their `executor=` cannot be honoured."""
         return
 
-    def renew_places(self, table: CallTable) -> None:
+    def renew_placements(self, table: CallTable) -> None:
         """Have calls that run again use their functions and globals as they are now."""
         return
 

@@ -26,18 +26,18 @@ def alternate(pattern, *, waits):
     steps = collections.Counter()
     real_note_ended, real_thread_limit = ProcessPool.note_ended, ProcessPool._thread_limit
 
-    def next_place(costs):
+    def next_executor(costs):
         return pattern[steps[costs] % len(pattern)]
 
     def choose(costs, job, **_):
-        return Choice.PROCESSES if next_place(costs) == "p" else Choice.SHORT
+        return Choice.PROCESSES if next_executor(costs) == "p" else Choice.SHORT
 
     def note_ended(pool, key, *args):
         offer = pool._offers.get(key)
         if offer and offer.placements[0].runs_on is RunsOn.EITHER:
             where = "t" if key in pool._queue.running else "p"
             routes[offer.placements[0]] += where
-            steps[offer.costs] += where == next_place(offer.costs)
+            steps[offer.costs] += where == next_executor(offer.costs)
         real_note_ended(pool, key, *args)
 
     def thread_limit(pool, *args, is_for_process):

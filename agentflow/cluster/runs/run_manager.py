@@ -663,13 +663,13 @@ class RunManager:
         variable = variable or f"{variable_of(self.cluster, 'cluster')}.runs[{run.id!r}]"
         revise(run, command, functools.partial(self._returned_payloads, run.id), variable, has_work=has_work)
         if has_work:
-            self._renew_places(run)  # the user may have corrected a helper or a global since
+            self._renew_placements(run)  # the user may have corrected a helper or a global since
 
-    def _renew_places(self, run: RunProgress) -> None:
+    def _renew_placements(self, run: RunProgress) -> None:
         if self.backend.deployment.holds_nodes and not self.backend.moves_time:
             returned = self._returned_payloads(run.id) if len(run.ids) > len(run.submitted) else []
             for key in (("payload", run.key), *returned):
-                self.backend.renew_places(self.backend.calls.objects.get(key))
+                self.backend.renew_placements(self.backend.calls.objects.get(key))
 
     def _send_retry(self, run: RunProgress, command: RetryRun, *, reports_repeats: bool = True) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
@@ -718,7 +718,7 @@ class RunManager:
             and run.placements
             and any(placement.takes_snapshot for placement in run.placements.of_run)
         ):
-            self._renew_places(run)
+            self._renew_placements(run)
         self._run_again(run, lost)
         return lost
 

@@ -87,7 +87,7 @@ def _order(
         batch=batch,
         timeout=run.option(task).timeout,
         priority=run.priority(task),
-        place=run.ordinal(task),
+        ordinal=run.ordinal(task),
         opened=_opened(run),
     )
 

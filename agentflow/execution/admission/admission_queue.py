@@ -294,7 +294,7 @@ class AdmissionQueue:
         run = oldest.order.run
         priority = oldest.order.priority
         alike = [other for other in tickets if other.order.run == run and other.order.priority == priority]
-        first = min(alike, key=lambda ticket: (ticket.order.place, ticket.order.task))
+        first = min(alike, key=lambda ticket: (ticket.order.ordinal, ticket.order.task))
         # If the run kept its earliest time of arrival, other runs would never get a turn.
         oldest.arrived = first.arrived
         return first

@@ -9,6 +9,7 @@ At submission:
 
 - `placer` creates a `function_placement` for each function of the run, and takes its `snapshot`.
 - `contents` finds what the calls are made of, and `sharing` what they use of classes and imported modules.
+  `uncopyable` recognizes the objects whose copies would not work.
 - `single_use` finds the objects that only one call needs, and `call_constants` those that keep their identity.
   `blobs` stores the large parts of a snapshot.
 

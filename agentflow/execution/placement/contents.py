@@ -140,9 +140,8 @@ class CallContents:
         """Record the functions of some calls, and search their arguments."""
         has_several_calls = len(calls) > 1
         columns: Sequence[Sequence[Any]] = ()
-        if (
-            type(calls) is CallColumns
-        ):  # a map: one call with what all have in common, and the columns of items
+        if type(calls) is CallColumns:
+            # A map has one call with what all have in common, and the columns of its items.
             columns = calls.columns
             calls = [calls.shared]
         functions = {id(call.fn): call.fn for call in calls}

@@ -37,7 +37,7 @@ from agentflow.execution.placement.function_placement import (
     RunsOn,
     Variables,
 )
-from agentflow.execution.placement.sharing import SharedState, namespaces_in
+from agentflow.execution.placement.sharing import ClassAndModuleState, namespaces_in
 from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
@@ -239,18 +239,20 @@ class Placer:
             none of these                              `return x * rate`                 EITHER     COPIED
         """
         code = list(capture.contents.code.values())
-        state = SharedState(code)
-        class_data = state.of_classes()
+        state = ClassAndModuleState(code)
+        class_data = state.class_state()
         needs = Needs(
             imports=[*state.imports(), *_loaded_libraries(capture.contents)],
-            module_variables=state.of_modules(),
+            module_variables=state.module_variables(),
             class_copies=bool(class_data),
         )
         placement.set_needs(needs)
         placement.set_snapshot(capture, is_as_submitted=True)
 
         # This describes what only a process can have its own copy of, or is empty.
-        uncopyable = "the variables of the initializer" if initializer else state.beyond_copies(class_data)
+        uncopyable = (
+            "the variables of the initializer" if initializer else state.uncopyable_for_threads(class_data)
+        )
         shares_event_loop = bool(options.share)
         if initializer and not is_picklable(initializer):
             placement.share_variables("the initializer cannot be sent to a process")

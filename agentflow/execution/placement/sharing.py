@@ -35,7 +35,7 @@ _MODULES_WITHOUT_REGISTRY: Final = ("abc", "builtins", "enum", "typing")
 _PICKLERS: Final = ("joblib.dump", "pickle.dump", "pickle.dumps", "torch.save")
 
 
-class SharedState:
+class ClassAndModuleState:
     """Answers questions about the functions and classes of some calls. The submitting thread owns it.
 
     An answer that describes something is a phrase for `run.explain()`. It is "" if there is nothing of the kind.
@@ -45,7 +45,7 @@ class SharedState:
     >>> __name__ = "__main__"  # as in a notebook
     >>> class Client:
     ...     pause = 0.5
-    >>> SharedState([Client]).of_classes()
+    >>> ClassAndModuleState([Client]).class_state()
     '`pause` of the class Client'
     """
 
@@ -63,7 +63,7 @@ class SharedState:
 
     # --- Classes --------------------------------------------------------------------------------------------
 
-    def of_classes(self) -> str:
+    def class_state(self) -> str:
         """Describe a class attribute, or a global of a method, that the calls may read.
 
         If there is one, each thread needs its own copies of the classes.
@@ -103,10 +103,10 @@ class SharedState:
             if may_be_read and not _is_special(name) and _is_data(value):
                 yield name
 
-    def beyond_copies(self, class_state: str) -> str:
+    def uncopyable_for_threads(self, class_state: str) -> str:
         """Describe something of which a thread cannot have a copy, so that the calls need processes.
 
-        `class_state` is the result of `of_classes`. There are two cases. Copying a class may change the program::
+        `class_state` is the result of the method of that name. There are two cases. Copying a class may change the program::
 
             class Reader(plugins.Plugin):  # `Plugin.__init_subclass__` would register the copy as "Reader"
                 encoding = "utf-8"
@@ -128,7 +128,7 @@ class SharedState:
 
     # --- Modules --------------------------------------------------------------------------------------------
 
-    def of_modules(self) -> list[tuple[str, str]]:
+    def module_variables(self) -> list[tuple[str, str]]:
         """List what the calls use of the user's imported modules, as the names of a module and of its variable.
 
         `loading` checks that a new process has the same values. After `from helpers import clean`, the code

@@ -351,9 +351,8 @@ class RunnerLauncher:
         is_in_users_executor = isinstance(self.runners.get(node_id), ExecutorRunner)
         if is_in_users_executor:
             self._has_left_calls = True
-        if (
-            not has_timed_out
-        ):  # it was cancelled, and `cancel` and `diagnose` list the calls that keep running
+        if not has_timed_out:
+            # It was cancelled, and `cancel` and `diagnose` list the calls that keep running.
             return
         fact = "%r of %s timed out, but is still running in %s"
         if is_in_users_executor:

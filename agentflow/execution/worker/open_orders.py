@@ -56,9 +56,8 @@ class OpenOrders(Mapping[AttemptId, Order]):
                 if isinstance(ended, Completion):
                     if self.remove(ended.attempt):
                         taken.append(ended)
-                elif self._batches.absent(
-                    ended.attempts
-                ):  # part of the range is gone, so take the rest one by one
+                elif self._batches.absent(ended.attempts):
+                    # Part of the range is gone, so take the rest one by one.
                     taken += self.take(ended.records())
                 else:
                     self._batches.discard(ended.attempts)

@@ -171,8 +171,8 @@ def test_an_urgent_batch_or_another_cells_call_does_not_wait_for_a_long_computat
 @pytest.mark.parametrize("seed", range(10))
 def test_runs_take_turns_in_order_of_arrival_and_each_goes_depth_first(seed):
     rng, profile = random.Random(seed), Profile()
-    runs, places = rng.choices("ab", k=12), rng.sample(range(12), 12)
-    queue = queue_of(*[ticket(key, profile, key, runs[key], place=places[key]) for key in range(12)])
+    runs, ordinals = rng.choices("ab", k=12), rng.sample(range(12), 12)
+    queue = queue_of(*[ticket(key, profile, key, runs[key], ordinal=ordinals[key]) for key in range(12)])
     order = []
     while queue.waiting:
         [key] = queue.advance(0, math.inf)
@@ -180,7 +180,7 @@ def test_runs_take_turns_in_order_of_arrival_and_each_goes_depth_first(seed):
         order.append(key)
     assert [runs[key] for key in order] == runs
     for run in "ab":
-        served = [places[key] for key in order if runs[key] == run]
+        served = [ordinals[key] for key in order if runs[key] == run]
         assert served == sorted(served)
 
 

@@ -1,4 +1,4 @@
-"""What `SharedState` answers for the small programs that its docstrings show."""
+"""What `ClassAndModuleState` answers for the small programs that its docstrings show."""
 
 import abc
 import dataclasses
@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from agentflow.execution.placement.sharing import SharedState
+from agentflow.execution.placement.sharing import ClassAndModuleState
 
 HELPERS = """
 import numpy, pandas
@@ -31,7 +31,7 @@ class Plugin:
 
 @pytest.fixture
 def state_of(tmp_path, monkeypatch):
-    """Return a function that runs a cell, and gives the `SharedState` of what the cell has defined."""
+    """Return a function that runs a cell, and gives the `ClassAndModuleState` of what the cell has defined."""
     path = tmp_path / "sharing_helpers.py"
     path.write_text(HELPERS)
     spec = importlib.util.spec_from_file_location(path.stem, path)
@@ -44,7 +44,7 @@ def state_of(tmp_path, monkeypatch):
         given |= {"__name__": "__main__", "helpers": helpers}
         namespace = dict(given)
         exec(cell, namespace)
-        return SharedState([value for name, value in namespace.items() if name not in given])
+        return ClassAndModuleState([value for name, value in namespace.items() if name not in given])
 
     return run
 
@@ -71,7 +71,7 @@ SHAPE = "class Shape(abc.ABC): sides = 3\n"
     ],
 )
 def test_only_the_programs_own_data_counts_as_the_state_of_a_class(state_of, cell, expected):
-    assert state_of(cell).of_classes() == expected
+    assert state_of(cell).class_state() == expected
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_only_the_programs_own_data_counts_as_the_state_of_a_class(state_of, cel
 )
 def test_threads_cannot_copy_registered_classes_or_code_that_is_pickled(state_of, cell, expected):
     state = state_of(cell)
-    assert state.beyond_copies(state.of_classes()) == expected
+    assert state.uncopyable_for_threads(state.class_state()) == expected
 
 
 @pytest.mark.parametrize(
@@ -109,4 +109,4 @@ def test_a_log_is_a_variable_of_an_imported_module_that_is_written_and_never_rea
 
 def test_the_used_functions_and_variables_of_an_imported_module_are_listed(state_of):
     state = state_of("clean = helpers.clean\ndef task(): return clean(helpers.RATE)")
-    assert state.of_modules() == [("sharing_helpers", "clean"), ("sharing_helpers", "RATE")]
+    assert state.module_variables() == [("sharing_helpers", "clean"), ("sharing_helpers", "RATE")]
