@@ -1,5 +1,8 @@
 """Tickets, and the lanes in which `ready_queue` keeps them.
 
+A *ticket* records when a task entered the queue. A *lane* holds the tickets of the tasks that have the same `Demand`, which
+is what they need in order to start, and the same `Tier`.
+
 Invariant: a lane is sorted by `Ticket.sort_key` whenever it is served. Its tasks enter with the same score and age at the
 same rate, so no ticket ever overtakes another.
 
@@ -132,7 +135,10 @@ class Lane(msgspec.Struct):
     # --- adding ---------------------------------------------------------------------------------------------
 
     def issue_ticket(self, run: RunState, task: int, at: float, number: int) -> Ticket:
-        """Return a ticket that the caller must add to this lane. A task with an ordinal joins its run's pool."""
+        """Return a plain or a pooled ticket, which the caller must add to `tickets`.
+
+        For a task with an ordinal this changes the lane already: the task joins its run's pool.
+        """
         # `run.ordinal` and `run.rank` are inlined, because this runs for every task.
         ordinal = run.order[task] if run.order else 0
         if ordinal:

@@ -1,5 +1,10 @@
 """The queue of READY tasks: it puts each task into its lane, and finds the heads that may be served.
 
+A task's *demand* is what it needs in order to start: a kind of worker, resources, locks and limits. It includes
+`run.level`, the depth to which its run is nested in other runs. A *demand class* stands for the demands that differ only in
+their lock keys and amounts. A task's *tier* is its priority and its number of retries. A *lane* is the queue of the tasks
+with one demand and one tier, and its first task is its *head*.
+
 `Tables` and `task_life` add tasks. After each log entry, `assigning` asks for the `heads`, chooses one with `turns`, and
 calls `serve`. For example:
 
@@ -12,8 +17,24 @@ calls `serve`. For example:
 These tasks are in four lanes. `heads` returns one head for each demand class and tier, so three: the task with "b" is
 returned only if the one with "a" cannot start.
 
+A lane holds *tickets*, which record when tasks entered. There are three kinds; `lanes` has an example:
+
+* A *plain* ticket names one task.
+* A *range* is one `Ticket` with a `count`, which stands for that many consecutive tasks, such as the items of a map.
+* A *pooled* ticket names only a run. A run may number its tasks in the order in which they should start. A task with such
+  an *ordinal* waits in the run's *pool*, a heap in the lane, and each pooled ticket serves the lowest ordinal there.
+
+`Lane.issue_ticket` chooses between plain and pooled. It adds a pooled task to the pool, but leaves it to the caller to add
+the ticket to the lane.
+
 Each task may have its own lock or its own amount of a resource, so such a class may have thousands of lanes. Those
-classes are *indexed*: a `QueueIndex` keeps their heads sorted. The index is updated when it is next searched.
+classes are *indexed*: a `QueueIndex` keeps their heads sorted. It has a *table* for each search, and a search returns
+the first head of each *row* of that table. The index is updated when it is next searched. The keys are:
+
+    search               table                    row                    sorted by
+    `heads`              (demand class, None)     tier                   `score_key`
+    `heads` of one run   (demand class, run id)   tier                   `Head.run_order_key`
+    `first_to_reserve`   asset                    (demand class, tier)   `score_key`
 
 `TaskQueue` in `core.scheduling` implements the same policy for programs without a cluster, but takes no turns.
 `tests/core/test_policy.py` checks that the two agree.
@@ -93,7 +114,9 @@ class ReadyQueue:
 
     def enter_all(self, run: RunState, tasks: Sequence[int], at: float) -> None:
         """Add several tasks. This is a faster equivalent of calling `enter` for each."""
-        if run.failures or run.lifted:  # a task's options alone do not determine its lane
+        # A task that has failed, or is *lifted* to the priority of a more urgent dependent, has another tier than its
+        # options give.
+        if run.failures or run.lifted:
             for task in tasks:
                 self.enter(run, task, at)
             return
@@ -117,7 +140,10 @@ class ReadyQueue:
         self.entered = number
 
     def _enter_range(self, run: RunState, tasks: range, at: float) -> None:
-        """Add consecutive tasks that have the same options and rank, with one `Ticket` object for all."""
+        """Add consecutive tasks that have the same options and rank, as one range.
+
+        A uniform run has no ordinals, so no task joins a pool and `Lane.issue_ticket` is not needed.
+        """
         options = run.options[0]
         count = len(tasks)
         lane = self._lane_for(options, run.level, options.priority, retries=0)
@@ -146,6 +172,7 @@ class ReadyQueue:
         """Give a task that was assigned but never started its ticket back; or `count` tasks their range of tickets."""
         retries = run.failures.get(task, 0) if run.failures else 0
         lane = self._lane_of_task(run, task, retries)
+        # `issue_ticket` makes the ticket of one task. A `count` above 1 turns it into a range that begins with that task.
         ticket = msgspec.structs.replace(lane.issue_ticket(run, task, at, number), count=count)
         insort(lane.tickets, ticket, key=Ticket.sort_key)
         lane.extra_in_ranges += count - 1
@@ -214,7 +241,11 @@ class ReadyQueue:
         return found
 
     def first_to_reserve(self, asset: Asset, workers: Iterable[WorkerState]) -> Iterator[Head]:
-        """Like `heads`, for the tasks that may reserve an asset, and that one of these workers could run."""
+        """Like `heads`, for the tasks that may reserve an asset, and that one of these workers could run.
+
+        Here an *asset* is a lock or a rate limit's permit. To *reserve* it is to keep it free for a task that still waits
+        for something else; see `Head.reservable`.
+        """
         self._update_index()
         if asset not in self._index:
             return iter(())
@@ -232,10 +263,14 @@ class ReadyQueue:
         self.depth[lane.priority] -= 1
 
     def take(self, run: RunState, demand: Demand) -> Ticket | None:
-        """Remove a run's first task with this demand, ahead of other runs, and return its ticket if there is one."""
+        """Remove one of a run's tasks with this demand, ahead of other runs, and return its ticket if there is one.
+
+        It is the run's first task in the lane with the highest priority and, within that priority, the most retries.
+        Scores and turns do not count.
+        """
         self._mark_stale(demand)
         lanes = self._lanes.get(demand, {})
-        for tier in sorted(lanes, reverse=True):  # the highest priority first
+        for tier in sorted(lanes, reverse=True):
             lane = lanes[tier]
             first = lane.pop_of_run(run)
             if first is not None:
@@ -290,7 +325,9 @@ class ReadyQueue:
                 lane = self._lane_for(run.option(tickets[0].task), run.level, priority, retries)
                 self.depth[priority] += sum(ticket.count for ticket in tickets)
                 for index, ticket in enumerate(tickets):
-                    if run.ordinal(ticket.task):  # it joins the run's pool in the new lane
+                    # `withdraw_run` has replaced the pooled tickets by ones that name their tasks. Issuing those again
+                    # puts the tasks into the run's pool in the new lane. Plain tickets and ranges move as they are.
+                    if run.ordinal(ticket.task):
                         tickets[index] = lane.issue_ticket(run, ticket.task, ticket.at, ticket.number)
                 lane.insert(tickets)
 
@@ -319,7 +356,7 @@ class ReadyQueue:
 
     def _has_tasks(self, demand_class: Demand) -> bool:
         if self._is_indexed(demand_class):
-            return (demand_class, None) in self._index
+            return (demand_class, None) in self._index  # the table with the heads of all runs
         return bool(self.lanes_of(demand_class))
 
     def prune(self) -> None:
@@ -433,13 +470,7 @@ def capacities_when_idle(workers: Iterable[WorkerState], demand_class: Demand, _
 
 
 def _listings(demand: Demand, demand_class: Demand, lane: Lane) -> Iterator[Listing[Head]]:
-    """Yield a listing of a lane's head for each search that should find it.
-
-    search               table             row             sorted by
-    `heads`              (class, None)     tier            `score_key`
-    `heads` of one run   (class, run id)   tier            `Head.run_order_key`
-    `first_to_reserve`   asset             (class, tier)   `score_key`
-    """
+    """Yield a listing of a lane's head for each search that should find it; see the keys in the module's docstring."""
     first = lane.first()
     assert first is not None, "only lanes with tasks are listed"
     head = Head(first, demand, lane)

@@ -5,7 +5,10 @@ Law: a lower priority gets a turn once it has gone unserved for 25 s per level l
 
 The first tasks of the priorities compete by score. If each aged from the time of its ticket, all of an old backlog would
 outscore a new urgent task. So a task ages only from when its priority was last served: a lower priority from the *end* of
-its latest turn, and the highest waiting priority from the *start* of its latest turn.
+its latest turn, and the highest waiting priority from the *start* of its latest turn. While a task runs, its turn counts
+for at most `Rules.turn_secs` (300 s). Once it has ended, the whole turn counts.
+
+The code compares scores by `score_key`, which negates them: the *lowest* key goes first.
 
 For example, there is one slot. Low tasks of 100 s each have waited since 0 s, and urgent tasks of 10 s each enter at 150 s.
 Low tasks enter with 250 points and urgent ones with 1000, and all gain 10 per second.
@@ -18,8 +21,11 @@ Low tasks enter with 250 points and urgent ones with 1000, and all gain 10 per s
     290 s   200 s           1150    280 s              1100    low
     390 s   390 s           250     280 s              2100    urgent
 
-`assigning` calls `extend` once per log entry, and then `choose` and `begin` for each task that it assigns. Runs from older
-logs lack `Rules.takes_turns`: their tasks age from their tickets, and their turns are not recorded.
+`assigning` calls `extend` once per log entry. It calls `choose` to pick among the heads of the lanes, unless there is only
+one and that needs no locks or resources. It then calls `begin`, once for the task or for its whole batch. A task that
+`limits.handover` starts goes through neither, and uses no turn.
+
+Runs from older logs lack `Rules.takes_turns`: their tasks age from their tickets, and their turns are not recorded.
 """
 
 from __future__ import annotations
@@ -48,7 +54,7 @@ class TurnKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class Turn(msgspec.Struct, array_like=True):
-    """The service of one task."""
+    """The service of one task, or of one batch."""
 
     demand: Demand
     score_key: ScoreKey
@@ -133,8 +139,9 @@ class Turns:
 
     def begin(self, winner: Head, top: Head, attempt: AttemptId, now: float) -> None:
         """Record that the result of `choose` has led to an attempt."""
-        # The winner's ticket may stay in the queue, if the run order had a task of another lane start instead. It has had
-        # its turn all the same, so it may be overtaken again.
+        # Forget that the winner was overtaken. This matters if its ticket stays in the queue, which happens when the
+        # run order starts a task of the same run from another lane instead. The winner has had its turn even then, so
+        # lower priorities may overtake it again.
         for turn in self.latest.values():
             if turn.overtaken_ticket == winner.ticket.number:
                 turn.overtaken_ticket = None
@@ -155,6 +162,8 @@ class Turns:
                 continue
             live = attempts.get(turn.attempt)
             if live is None:
+                # The attempt has ended, and `turn_secs` does not apply. Otherwise, on a single slot, the next turn would
+                # be due as soon as a long low task ends, and such tasks would run back to back.
                 turn.attempt = None
                 turn.served_until = now
                 continue
@@ -185,9 +194,14 @@ class Turns:
 def _keeps_its_age(head: Head, turn: Turn) -> bool:
     """Return whether a turn went to a later task while this one was still collecting its resources or locks.
 
-    For example, urgent tasks of one core each fill a worker with two cores. A low task that needs both enters at 3 s, and
-    small low tasks enter after it. When its turn is due only one core is free, so a small task starts instead. The large
-    task still ages from 3 s. Otherwise it would lose every turn in this way.
+    That applies to a task that needs resources, or that is `reservable`: it needs a lock and something else, such as a
+    second lock. For example, urgent tasks of one core each keep a worker with two cores busy:
+
+        3 s     A large low task enters, which needs both cores.
+        4 s     A small low task enters, which needs one.
+        later   The low priority gets a turn. Only one core is free, so the small task starts.
+
+    The large task still ages from 3 s. If the small task's turn reset its age, it could lose every turn in this way.
     """
     was_skipped = score_key(head) < turn.score_key
     return was_skipped and bool(head.demand.resources or head.reservable())
