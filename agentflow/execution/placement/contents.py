@@ -112,7 +112,7 @@ class CallContents:
         self.modules: set[str] = set()
         """The modules that a process imports to read the calls."""
         self.code: dict[int, Any] = {}
-        """All functions, classes and modules that either search has met, by `id`."""
+        """All code that either search has met, and also the modules and built-in functions, by `id`."""
         self.has_objects = False
         """Whether the second search has met more than code and built-in data. Unpickling such an object may fail."""
         self.namespaces: set[type] = set()
@@ -178,6 +178,7 @@ def _is_called_object(fn: Any) -> bool:
     """Return whether a callable is an object whose state all calls share, such as `model` or `model.predict`."""
     is_built_in_function = type(fn) is BuiltinFunctionType and isinstance(fn.__self__, ModuleType)
     is_code = isinstance(fn, _CODE) or is_built_in_function
+    # `shared_part` is None for a callable that counts as data, such as the method `frame.describe` of a DataFrame.
     return not is_code and shared_part(fn) is not None
 
 
@@ -210,7 +211,8 @@ def _search_arguments(contents: CallContents, arguments: list[Any]) -> None:
     pickler = pickler_with(reducer, counter, buffer_callback=counter.write)
     try:
         # A reducer cannot tell how deep an object is. So the functions and sentinels that are arguments themselves are
-        # pickled first, and any that it meets after them is nested.
+        # pickled first, and any that it meets after them is nested. `_reduce_argument` sets `has_nested_code` for each
+        # one that it meets, so the flag is reset between the two pickles.
         pickler.dump([value for value in arguments if type(value) in _FUNCTION_OR_SENTINEL])
         contents.has_nested_code = False
         pickler.clear_memo()  # otherwise it would skip the second `weight` in `f(weight, [weight])`
@@ -231,7 +233,8 @@ def _reduce_argument(contents: CallContents, obj: Any, usual: Callable[[Any], An
     if not is_copyable or kind in (TaskHandle, MapHandle):  # the call gets a result instead of a handle
         return _SKIP_PARTS
     contents.modules.add(str(obj.__module__ if isinstance(obj, _CODE) else kind.__module__))
-    if kind is object or is_sent_by_value(obj):
+    is_sentinel = kind is object
+    if is_sentinel or is_sent_by_value(obj):
         contents.passed[id(obj)] = obj
         contents.has_nested_code |= not isinstance(obj, type)
         return _SKIP_PARTS  # the second search finds its variables
@@ -264,6 +267,11 @@ def reduce_variable(contents: CallContents, obj: Any, usual: Callable[[Any], Any
 
 
 def _copy_of_namespace(name: str, settings: dict[str, Any], definition: str) -> type:
+    """Build a new class with these settings, and register it as a copy of the program's class.
+
+    `definition` comes from `definition_of`: it is the id that a class has in common with its copies. Without
+    `regard_as_copy`, the new class would count as an unrelated one when a call's result is pickled.
+    """
     copy = type(name, (), settings)
     regard_as_copy(copy, definition)
     return copy

@@ -44,7 +44,10 @@ from agentflow.serialization.constants import NO_CONSTANTS, Constants
 
 PROCESS_BATCH_GROWTH: Final = 64
 LONGEST_BATCH_SECS: Final = 1.0
-"""`Rules.growth` and `Rules.longest_secs` for processes, where a batch costs more to start than on a thread."""
+"""`Rules.growth` and `Rules.longest_secs` for processes, where a batch costs more to start than on a thread.
+
+A batch has at most `growth` tasks for each call that has been measured, and a batch of a map may last `longest_secs`.
+"""
 
 SMALL_ARGUMENT_BYTES: Final = 16 * 1024
 """Calls with larger arguments get no long batches, because a process holds all arguments of a batch at once."""
@@ -106,7 +109,7 @@ class FunctionPlacement:
     """A key that is equal for the same code in any run. The pool keeps its measurements under it."""
     positions: Sequence[int]
     asked: str | None
-    """The `executor=` of the calls, or "auto" if they have none and that is the cluster's executor."""
+    """The `executor=` of the calls, or "auto" if they have none and any worker that may get them has that executor."""
     has_local_processes: bool
     """Whether some call may go to another process on this machine. Other machines cannot read a snapshot's files."""
 
@@ -128,7 +131,11 @@ class FunctionPlacement:
     thread_copies: ThreadCopies | None = None
     """Set if a call that runs on a thread must use a copy of the snapshot."""
     constants: Constants = NO_CONSTANTS
-    """The objects that keep their identity in pickles. They outlast the snapshot: a stored result refers to them."""
+    """The objects that keep their identity in pickles, such as a global `MISSING = object()`.
+
+    `result is MISSING` then holds even for a result from a process. They outlast the snapshot, because a stored result
+    refers to them.
+    """
     is_as_submitted: bool = False
     """Whether every call sees the variables as they were at submission, whatever the program has assigned since."""
 
@@ -251,14 +258,15 @@ class Placements:
         if len({placement.batch_key for placement in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
         placement = self.own[0]
+        # `placer` sets `is_as_submitted` only if the calls have "auto", or if all of them go to processes on this machine.
         may_use_processes = placement.is_as_submitted and placement.runs_on is not RunsOn.THREADS
         if not may_use_processes or any(run.dependencies):
             return run.rules
         # Independent calls in processes get larger batches, which are divided among the cores instead of the slots.
         rules = replace(run.rules, growth=PROCESS_BATCH_GROWTH, cores=self.cores)
         if placement.asked:
-            # Batch from the first measured call on, even if that leaves slots idle: the pool has fewer processes than
-            # the workers have slots.
+            # After `trusted_count` measured calls, the masters batch even if that leaves slots idle. One is enough here,
+            # because the pool has fewer processes than the workers have slots.
             rules = replace(rules, trusted_count=1)
         if placement.argument_bytes < SMALL_ARGUMENT_BYTES:
             rules = replace(rules, longest_secs=LONGEST_BATCH_SECS)

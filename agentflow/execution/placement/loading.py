@@ -23,7 +23,10 @@ from agentflow.executors.processes import ProcessRunner
 _log = logging.getLogger("agentflow")
 
 EARLY_PROCESSES: Final = 4
-"""At most this many processes start with a cluster. Each takes about 30 MB, so the others wait until a job needs them."""
+"""At most this many processes start with a cluster. Each takes about 30 MB, so the others wait until a job needs them.
+
+`cluster.local_backend` applies this limit when it picks the runners for `start_early`.
+"""
 
 
 def start_early(runners: Sequence[ProcessRunner]) -> None:
@@ -46,6 +49,7 @@ def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
     for placement in placements:
         snapshot = placement.snapshot  # read once, because another thread drops it when the run ends
         if snapshot:
+            # Unpickling the wrapper loads the snapshot. Only that effect is needed, so it wraps no value.
             snapshots.append(snapshot.around(None))
         imports += placement.needs.imports
         module_variables += placement.needs.module_variables
@@ -58,7 +62,7 @@ def _load(_snapshots: object, imports: Sequence[str], program_modules: Sequence[
     The process has already loaded `_snapshots`, by unpickling this call. Each `Ambient` is the digest of some variables
     of one module, as the program has them.
     """
-    prepare_process()
+    prepare_process()  # installs the hooks that calls need, as the start of a batch does
     for name in imports:
         importlib.import_module(name)
     for ambient in program_modules:

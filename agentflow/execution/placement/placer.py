@@ -10,6 +10,10 @@ workflow that a task has returned. It takes four steps:
    decides later, from measurements.
 
 Invariant: whether the calls of `executor="auto"` see the program's variables or copies is settled here, before any runs.
+The exception is `renew`: if the function can no longer be pickled before a retry, the retried calls see the program's own.
+
+In `TaskOptions`, `cap` is the user's `max_running=`. `share` lets several coroutines run on one event loop in one slot. It
+comes from `concurrency=`, or from `max_running=`, in which case it `is_implied`.
 """
 
 from __future__ import annotations
@@ -140,7 +144,7 @@ class Placer:
             positions=positions,
             asked=asked,
             has_local_processes=any(map(stays_on_machine, copying_executors)),
-            runs_on=RunsOn(asked),
+            runs_on=RunsOn(asked),  # None gives BY_WORKER
             variables=_variables_under(executors),
             why=Choice.UNMEASURED.value if asked == "auto" else "executor= says so",
             job=_job_of(run, table, positions, options),
@@ -158,7 +162,8 @@ class Placer:
             if has_only_processes and placement.variables is Variables.COPIED:
                 placement.settle(RunsOn.PROCESSES, "their workers have only processes")
         else:
-            # A worker's thread, or another machine, gets the variables as they are when its call starts.
+            # The calls see the variables as they were at submission only if all of them use the snapshot. A worker's
+            # thread, or another machine, gets the variables as they are when its call starts.
             all_use_snapshot = placement.variables is Variables.COPIED and all(
                 map(stays_on_machine, executors)
             )
@@ -200,6 +205,7 @@ class Placer:
         """
         contents = CallContents(is_strict=is_auto)
         contents.add_calls(calls)
+        # The last call stands for all. The first would not do: in `step(step(x))` it is the one that takes no result.
         takes_results = calls[-1].has_handles
         if takes_results:
             contents.passed |= earlier_classes
@@ -207,7 +213,9 @@ class Placer:
             # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
             settings_classes = namespaces_in(contents.objects)
             contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
-        constants = constants_in(calls[:1])
+        constants = constants_in(
+            calls[:1]
+        )  # only the first call is searched, since a constant slows every result
         if not contents.objects and not constants:
             return Capture(contents, constants, snapshot=None)
         # A thread keeps its copy between batches, so a process does too: a dict that the calls use as a memo stays filled.
@@ -237,10 +245,12 @@ class Placer:
             a thread cannot have its own copy          there is an `initializer=`        PROCESSES  COPIED
             processes would not help                   the machine has one core          THREADS    COPIED
             none of these                              `return x * rate`                 EITHER     COPIED
+
+        If all workers have the executor "processes", the caller then changes the last two cases to PROCESSES.
         """
         code = list(capture.contents.code.values())
         state = ClassAndModuleState(code)
-        class_data = state.class_state()
+        class_data = state.describe_class_data()
         needs = Needs(
             imports=[*state.imports(), *_loaded_libraries(capture.contents)],
             module_variables=state.module_variables(),
@@ -256,7 +266,7 @@ class Placer:
         shares_event_loop = bool(options.share)
         if initializer and not is_picklable(initializer):
             placement.share_variables("the initializer cannot be sent to a process")
-        elif written := state.log_in_module():
+        elif written := state.write_only_module_variable():
             placement.share_variables(f"they write to `{written}` of an imported module")
         elif shares_event_loop and (uncopyable or class_data):
             placement.share_variables("they are coroutines on one event loop")
@@ -345,7 +355,10 @@ def _check_option(name: str, asked: str, options: TaskOptions, worker_executors:
 
 
 def fixed_executor(asked: str) -> InvalidConfig:
-    """Return the error with which a home, or a cluster on several machines, refuses an `executor=`. They have no `Placer`."""
+    """Return the error with which a home, or a cluster on several machines, refuses an `executor=`. They have no `Placer`.
+
+    A *home* is a cluster of processes that was started with `af.Cluster(home=...)`.
+    """
     return InvalidConfig(
         f"executor={asked!r} cannot be honoured, so nothing was submitted: at a home or on several machines, each worker "
         "has one executor. Leave it out, and name the group= of workers that have the one you want",

@@ -45,7 +45,7 @@ class ClassAndModuleState:
     >>> __name__ = "__main__"  # as in a notebook
     >>> class Client:
     ...     pause = 0.5
-    >>> ClassAndModuleState([Client]).class_state()
+    >>> ClassAndModuleState([Client]).describe_class_data()
     '`pause` of the class Client'
     """
 
@@ -63,7 +63,7 @@ class ClassAndModuleState:
 
     # --- Classes --------------------------------------------------------------------------------------------
 
-    def class_state(self) -> str:
+    def describe_class_data(self) -> str:
         """Describe a class attribute, or a global of a method, that the calls may read.
 
         If there is one, each thread needs its own copies of the classes.
@@ -103,10 +103,11 @@ class ClassAndModuleState:
             if may_be_read and not _is_special(name) and _is_data(value):
                 yield name
 
-    def uncopyable_for_threads(self, class_state: str) -> str:
+    def uncopyable_for_threads(self, class_data: str) -> str:
         """Describe something of which a thread cannot have a copy, so that the calls need processes.
 
-        `class_state` is the result of the method of that name. There are two cases. Copying a class may change the program::
+        `class_data` is the phrase from `describe_class_data`. If it is not empty, each thread would need copies of the
+        classes. There are two cases. Copying a class may change the program::
 
             class Reader(plugins.Plugin):  # `Plugin.__init_subclass__` would register the copy as "Reader"
                 encoding = "utf-8"
@@ -116,9 +117,9 @@ class ClassAndModuleState:
             def train(rows):
                 pickle.dumps(Model(rows, key=by_date))  # `by_date` is a function of the notebook
         """
-        copies_classes = bool(class_state)
+        copies_classes = bool(class_data)
         if copies_classes and not all(map(_can_be_defined_again, self._sent_classes)):
-            return class_state
+            return class_data
         copies_helpers = len(self._sent_functions) > 1  # one is the called function itself
         if copies_classes or copies_helpers:
             for _, use, value in self._uses:
@@ -141,6 +142,8 @@ class ClassAndModuleState:
                 found.append((code.__module__, outermost_name))
         for _, use, value in self._uses:
             path = use.path or ()
+            # `members_along` gives a (module, member) pair for each leading name of the path that is looked up in a
+            # module. For `helpers.log.append`, that is only `(helpers, helpers.log)`.
             for (module, _member), name in zip(members_along(value, path), path, strict=False):
                 if is_local(module.__name__):
                     found.append((module.__name__, name))
@@ -150,12 +153,12 @@ class ClassAndModuleState:
         """List the modules of the `import` statements inside the functions, if the program has imported them too."""
         found = []
         for fn, use, module in self._uses:
-            is_import_statement = use.path is None
+            is_import_statement = use.path is None  # any other use has a tuple, which may be empty
             if is_import_statement and module is not ABSENT:
                 found.append(imported_name(use, fn))
         return found
 
-    def log_in_module(self) -> str:
+    def write_only_module_variable(self) -> str:
         """Name a *log*: a container, a counter or an array of an imported module that the calls write but never read.
 
         Only the program can be its reader, and writes in a process would not reach it. So the calls stay on threads::
@@ -301,6 +304,7 @@ def _access_of(use: Use, value: Any) -> _Access:
         name = attributes[len(members) - 1]
         attributes = attributes[len(members) :]
     calls_writing_method = bool(attributes) and attributes[0] in WRITES
+    # `is_store` covers `count += 1` as well as `seen[key] = 1`.
     writes_built_in = (use.is_store or calls_writing_method) and isinstance(value, (*CONTAINERS, int, float))
     # The methods of arrays do not count: `frame.add(1)` returns a new DataFrame.
     writes_array = use.is_store and (is_pandas(value) or type(value).__name__ == "ndarray")

@@ -30,6 +30,9 @@ snapshot, its pickle has that object's *number*: its index in the copy.
 The numbered objects are the *shared* ones, which are pickled together. A *single-use* object, which only one call needs,
 is pickled apart and sent with that call; see `single_use`. *Constants*, such as a sentinel, are the same object in every
 copy; see `call_constants`. Pickles and the memory of large arrays are stored as `blobs`, which are files if they are large.
+
+"Shared" here means that the calls which use one copy have the object in common. It is unrelated to `Variables.SHARED`,
+under which calls use the program's own variables and there is no snapshot.
 """
 
 from __future__ import annotations
@@ -133,6 +136,8 @@ class Snapshot:
         division = divide(contents.objects, contents.used_once())
         writer = _Writer(contents, division, constants, blobs)
 
+        # Each class is pickled with a digest of its attributes. A later pickle of the class with other attributes then
+        # gives another copy, and does not alter the one that these calls use.
         with with_class_versions():
             self._shared, self._shared_objects = writer.pickle_shared()
         self._numbers = {id(obj): number for number, obj in enumerate(self._shared_objects)}
@@ -164,11 +169,11 @@ class Snapshot:
         """Return a new copy."""
         return _load(self._shared, self.constants)
 
-    def copy_of(self, obj: Any, shared: Loaded) -> Any:
+    def copy_of(self, obj: Any, copy: Loaded) -> Any:
         """Return the counterpart of one of the snapshot's objects in a copy."""
         if id(obj) in self._single_use:
-            return self._single_use[id(obj)].load(shared)
-        return shared.objects[self._numbers[id(obj)]]
+            return self._single_use[id(obj)].load(copy)
+        return copy.objects[self._numbers[id(obj)]]
 
     # --- For other processes on this machine ----------------------------------------------------------------
 
@@ -279,10 +284,13 @@ class _Writer:
 
         def new_pickler(file: io.BytesIO, buffer_callback: BufferCallback | None) -> Any:
             pickler: Any = pickler_with(reducer, file, buffer_callback)
+            # cloudpickle gives the copies of a module's functions one dict of globals, which it looks up here. All our
+            # picklers get the same dicts, so that a single-use function has the same globals as the shared ones.
             pickler.globals_ref = self._division.copied_globals
             return pickler
 
         memo = _initial_memo(self._constants, borrowed)
+        # `knowing` starts each pickler with this memo, so that it refers to those objects instead of pickling them.
         pickles = dump_all(knowing(memo, new_pickler), values, keep_in_pickle)
         self.pickle_bytes += sum(map(len, pickles))
         stored_pickles = [self._store(memoryview(data)) for data in pickles]
@@ -301,6 +309,8 @@ class _Writer:
 def _large_variables(objects: Sequence[Any]) -> list[Any]:
     """Return the large data that the pickle of some objects will contain, the largest first."""
 
+    # `reach` follows only these kinds of references: the variables of a function that is sent by value, the
+    # function and arguments of a partial, and the object that owns a bound method.
     def links_of(value: Any) -> Links:
         if type(value) is FunctionType and is_sent_by_value(value):
             return Links({"closure", "default", "global"})
@@ -320,7 +330,8 @@ class _Sent:
 
     def __init__(self, value: Any, reduce: Callable[[], tuple[Any, ...]]) -> None:
         self.__wrapped__ = value
-        self._reduce = functools.cache(reduce)  # `dump_all` pickles twice if there is a NaN
+        # To keep the identity of `numpy.nan`, `dump_all` may pickle a message twice. The cache avoids repeating our part.
+        self._reduce = functools.cache(reduce)
 
     def __reduce__(self) -> tuple[Any, ...]:
         return self._reduce()
@@ -353,7 +364,7 @@ def _read(
     forget_deleted()
     kept: Any = file_cache().get(marker_path) if marker_path else None
     if kept is None:
-        with reading_calls() as classes:
+        with reading_calls() as classes:  # collects the classes that the unpickler meets
             copy = _load(pickles, constants)
     else:
         copy, classes = kept

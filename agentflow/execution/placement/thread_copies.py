@@ -4,7 +4,8 @@ A call then behaves on a thread as it would in a process. The copies are unpickl
 thread that is about to make a call passes it through `ThreadCopies.call_here`, which swaps the program's objects for that
 thread's copies.
 
-Classes are normally not copied. They are if they have data attributes, or methods that use globals:
+Classes are normally not copied. They are if one has a data attribute that the calls may read, or a method that uses the
+program's data; `ClassAndModuleState.describe_class_data` in `sharing` has the cases. For example:
 
     class Tally:
         count = 0
@@ -17,6 +18,7 @@ The result of `work` is then an instance of the thread's copy of `Tally`, for wh
 false. So the worker makes such calls through `with_program_classes`, which converts what they return or raise.
 
 Invariant: the results and errors of the calls are of the program's classes, unless a result cannot be pickled.
+Likewise, an argument that cannot be pickled keeps the program's objects inside it.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class _Copy(NamedTuple):
 
     loaded: Loaded
     classes: dict[str, type]
-    """The thread's copies of classes, by the id of their definition. It is empty unless classes are copied."""
+    """The thread's copies of classes, if any. A key is the id that `sent_classes` gives to a class and all its copies."""
 
 
 class ThreadCopies:
@@ -75,7 +77,9 @@ class ThreadCopies:
         self._snapshot = snapshot
         # Any argument may be, or contain, an instance of a copied class.
         self._swaps_arguments = is_in_arguments or copies_classes
-        self._searches_arguments = is_nested or copies_classes
+        """Whether any argument may need a swap. If not, only the function is swapped."""
+        self._looks_inside_arguments = is_nested or copies_classes
+        """Whether the parts of an argument may need a swap too, as in `apply([helper])`."""
         self._by_thread: dict[int, _Copy] = {}
 
     def call_here(self, call: functools.partial[Any]) -> functools.partial[Any]:
@@ -111,8 +115,11 @@ class ThreadCopies:
         return self._swap_object(copy, fn)
 
     def _swap_argument(self, copy: _Copy, value: Any) -> Any:
-        """Return an argument in which the thread's copies replace the program's objects."""
-        if self._searches_arguments and type(value) not in IMMUTABLE:
+        """Return an argument in which the thread's copies replace the program's objects.
+
+        If looking inside it fails, because it cannot be pickled, the argument is returned as it is.
+        """
+        if self._looks_inside_arguments and type(value) not in IMMUTABLE:
             return _with_replaced(value, functools.partial(self._swap_object, copy), self._snapshot.constants)
         return self._swap_object(copy, value)
 
@@ -143,6 +150,7 @@ def with_program_classes(constants: Constants, run: Callable[..., Any], *args: A
 async def _await_with_program_classes(constants: Constants, coroutine: Coroutine[Any, Any, Any]) -> Any:
     with _errors_of_program_classes(constants):
         value = await coroutine
+    # `with_program_classes` converts what a callable returns, so the finished value is wrapped in one.
     return with_program_classes(constants, lambda: value)
 
 

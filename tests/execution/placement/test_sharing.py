@@ -71,7 +71,7 @@ SHAPE = "class Shape(abc.ABC): sides = 3\n"
     ],
 )
 def test_only_the_programs_own_data_counts_as_the_state_of_a_class(state_of, cell, expected):
-    assert state_of(cell).class_state() == expected
+    assert state_of(cell).describe_class_data() == expected
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_only_the_programs_own_data_counts_as_the_state_of_a_class(state_of, cel
 )
 def test_threads_cannot_copy_registered_classes_or_code_that_is_pickled(state_of, cell, expected):
     state = state_of(cell)
-    assert state.uncopyable_for_threads(state.class_state()) == expected
+    assert state.uncopyable_for_threads(state.describe_class_data()) == expected
 
 
 @pytest.mark.parametrize(
@@ -104,7 +104,7 @@ def test_threads_cannot_copy_registered_classes_or_code_that_is_pickled(state_of
     ],
 )
 def test_a_log_is_a_variable_of_an_imported_module_that_is_written_and_never_read(state_of, body, expected):
-    assert state_of(f"rows = []\ndef task(x):\n {body}").log_in_module() == expected
+    assert state_of(f"rows = []\ndef task(x):\n {body}").write_only_module_variable() == expected
 
 
 def test_the_used_functions_and_variables_of_an_imported_module_are_listed(state_of):
