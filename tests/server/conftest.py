@@ -8,11 +8,13 @@ import threading
 import time
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 import agentflow as af
 from agentflow.backends.masters import ignore_reply
+from agentflow.cluster import local_backend
 from agentflow.core.leases import LeaseEvent
 from agentflow.execution.submission.shared_values import shared_values
 
@@ -90,8 +92,9 @@ class Processes:
 @contextmanager
 def cluster_in(folder, workers=1, **settings):
     """Make such a cluster; keyword arguments are settings of `worker_launcher`."""
-    with af.Cluster(masters=1, workers=workers, locks=f"sqlite:///{folder}/locks.db") as cluster:
-        cluster._backend.calls.objects = shared_values(folder / "values")
+    with mock.patch.object(local_backend, "_open_store", return_value=shared_values(folder / "values")):
+        cluster = af.Cluster(masters=1, workers=workers, locks=f"sqlite:///{folder}/locks.db")
+    with cluster:
         processes = Processes(cluster, folder, settings)
         cluster.read(lambda: setattr(cluster._backend.deployment.host, "launcher", processes))
         try:

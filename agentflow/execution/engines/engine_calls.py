@@ -29,7 +29,8 @@ from agentflow.execution.processes.sent_calls import pack_calls, taken_by
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.stored_flow import SentHandles
 from agentflow.execution.worker.attempt import BatchContext
-from agentflow.execution.worker.call_runner import CallRunner, InputsLost, inputs_lost
+from agentflow.execution.worker.call_arguments import InputsLost, inputs_lost
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.executors.adapter import Adapter, InputLost
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId

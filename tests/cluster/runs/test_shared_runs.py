@@ -5,11 +5,13 @@ from __future__ import annotations
 import pickle
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 from polling import SOON
 
 import agentflow as af
+from agentflow.cluster import local_backend
 from agentflow.cluster.runs.shared_runs import read_run
 from agentflow.execution.submission.shared_values import shared_values
 
@@ -35,8 +37,9 @@ def flow_of(last, name="sums"):
 
 @pytest.fixture
 def cluster(tmp_path):
-    with af.Cluster(masters=1, workers=1) as cluster:
-        cluster._backend.calls.objects = shared_values(tmp_path)
+    with mock.patch.object(local_backend, "_open_store", return_value=shared_values(tmp_path)):
+        cluster = af.Cluster(masters=1, workers=1)
+    with cluster:
         yield cluster
 
 

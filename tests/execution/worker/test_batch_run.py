@@ -9,7 +9,7 @@ from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.worker import batch_run
 from agentflow.execution.worker.batch_run import BatchRun
-from agentflow.execution.worker.call_runner import Unstored
+from agentflow.execution.worker.completions import Unstored
 from agentflow.executors.base import CallOutcome, perform
 
 

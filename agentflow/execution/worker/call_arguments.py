@@ -1,0 +1,279 @@
+"""Gives a task's function its arguments.
+
+A run's `CallTable` has each call as it was submitted, with handles in place of other tasks' results. Those results are
+the task's *inputs*. To *resolve* a call is to replace the handles by the inputs, and to copy whatever is mutable, so that
+the function cannot change what other tasks receive. To *bind* it is to make a `functools.partial` of the outcome.
+
+If inputs are missing from the store, the attempt fails with `InputsLost`, so that they can be recomputed. A lost value is
+never replaced by a placeholder.
+
+`CallRunner` calls this on the thread that makes or sends the call. An `index` counts the orders of a batch, and a
+`position` the tasks of a workflow.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias
+
+from agentflow.core.control.commands import (
+    TaskKind,
+)
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.order_range import calls_of
+from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
+from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.errors import (
+    ObjectLost,
+)
+from agentflow.execution.cache.values import CachedValue, Loader, is_evicted
+from agentflow.execution.engines.table_futures import checked_futures, with_values
+from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
+from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
+from agentflow.execution.worker.lazy_arguments import copy_call
+from agentflow.executors.base import THREAD_TIME
+from agentflow.ids import AttemptId, TaskId
+from agentflow.objects.base import Key, ObjectStore, Reference
+from agentflow.objects.bulk_copies import CopyLayout
+from agentflow.objects.copying import IMMUTABLE, CopyContext
+from agentflow.objects.lending import Loan, StoredValue
+from agentflow.serialization.sent_classes import reading_inputs
+
+CALL = TaskKind.CALL
+ITEM = TaskKind.ITEM
+"""Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
+
+Refer: TypeAlias = Callable[[AttemptId], Reference | None]
+"""Returns a reference by which another process reads a result, or None."""
+
+HeldInputs: TypeAlias = dict[AttemptId, StoredValue]
+"""Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
+
+MakeMissing: TypeAlias = Callable[[Order, TaskId, int], object]
+"""Returns the `Missing` that an order gets for the dependency with this id and position, which has no result."""
+
+
+class InputsLost(Exception):
+    """Inputs of an attempt are missing from the store.
+
+    `tasks` holds the positions in the run of the tasks that produced them.
+    """
+
+    def __init__(self, tasks: tuple[int, ...]) -> None:
+        super().__init__(tasks)
+        self.tasks = tasks
+
+
+def inputs_lost(
+    objects: ObjectStore, order: Order, task: int, given: Collection[AttemptId] = ()
+) -> InputsLost:
+    """Return an error that lists all missing inputs of an order. `task` is the one that was noticed first."""
+    lost = []
+    for position, attempt in order.inputs:
+        if attempt in given:
+            continue
+        if ("value", attempt) not in objects or is_evicted(objects, attempt):
+            lost.append(position)
+    return InputsLost(tuple(order.base + position for position in lost or [task]))
+
+
+class ArgumentBinder:
+    """Resolves and binds calls with the results in a store. It has no state of its own, so all threads share it."""
+
+    def __init__(self, objects: ObjectStore, loader: Loader, make_missing: MakeMissing) -> None:
+        self._objects = objects
+        self._loader = loader
+        self._make_missing = make_missing
+
+    def for_batch(self, orders: Sequence[Order], table: CallTable, context: BatchContext) -> Bind:
+        """Return the function that binds each call of a batch, just before it is made."""
+        calls = table.calls
+        with_mutable_arguments = table.lent
+        positions = calls_of(orders)
+        all_need_resolving = bool(table.with_futures or table.snapshot_secs)
+        none_needs_resolving = not (all_need_resolving or with_mutable_arguments or orders[0].inputs)
+        if none_needs_resolving and type(calls) is CallColumns and type(positions) is range:
+            return _column_binder(calls[positions.start : positions.stop])
+
+        def bind(index: int, given: HeldInputs | None) -> functools.partial[Any] | None:
+            position = positions[index]
+            call = calls[position]
+            if call is None:
+                return None
+            if all_need_resolving or call.has_handles or position in with_mutable_arguments:
+                return self._bind_copies(orders[index], table, call, given, context)
+            return functools.partial(call.fn, *call.args, **call.kwargs)
+
+        return bind
+
+    def _bind_copies(
+        self, order: Order, table: CallTable, call: Call, given: HeldInputs | None, context: BatchContext
+    ) -> functools.partial[Any]:
+        """Return a call with private copies of its arguments, and report it if making those was slow."""
+        before = THREAD_TIME()
+        fn, args, kwargs = self.resolve(order, table, call, given=given)
+        if given:
+            given.clear()  # a task may return its input, which is stored without a copy only if it has no other references
+        copy_secs = table.snapshot_secs + THREAD_TIME() - before
+        if copy_secs >= SLOW_COPY_SECS and context.report_loss is not None:
+            context.report_loss(LostTime(order.attempt, Losses(copy_secs=copy_secs)))
+        return functools.partial(fn, *args, **kwargs)
+
+    def resolve(
+        self,
+        order: Order,
+        table: CallTable,
+        call: Call,
+        refer: Refer | None = None,
+        *,
+        copies: bool = True,
+        given: HeldInputs | None = None,
+    ) -> tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]:
+        """Return an order's function and arguments, with handles replaced by results.
+
+        With `copies`, they are private copies. Otherwise the caller may only read or pickle them.
+        """
+        if table.with_futures and checked_futures(table, order.call) and copies:
+            call = with_values(call)  # replaces the futures of Dask or Ray that the user has passed
+        copy_hints = table.lent.get(order.call)  # None if all that was submitted is immutable
+        if not call.has_handles:
+            if copy_hints is None or not copies:
+                return call.fn, call.args, call.kwargs
+            return copy_call(CopyContext((copy_hints,)), call.fn, call.args, call.kwargs)
+        loan = Loan((copy_hints,))
+        inputs = _Inputs(self._objects, self._loader, self._make_missing, order, table, loan, given, refer)
+        if order.kind is CALL:
+            args = tuple(map(inputs.fill, call.args))
+        else:
+            # An item of a dynamic map gets its first argument from its first input: one item of it, or all of it.
+            position, attempt = order.inputs[0]
+            item = order.item if order.kind is ITEM else None
+            args = (inputs.read(position, attempt, item), *map(inputs.fill, call.args[1:]))
+        kwargs = {name: inputs.fill(value) for name, value in call.kwargs.items()} if call.kwargs else {}
+        is_all_immutable = copy_hints is None and not loan.known
+        if not copies or is_all_immutable:
+            return call.fn, args, kwargs
+        if copy_hints is None:
+            loan.own(call.fn)  # the function needs no copy
+        return copy_call(loan, call.fn, args, kwargs)
+
+
+@dataclass(eq=False, slots=True)
+class _Inputs:
+    """Resolves the handles in one attempt's arguments, reading each result once. The attempt's thread owns it.
+
+    Parameters
+    ----------
+    objects, loader, make_missing
+        Those of the `ArgumentBinder`.
+    order, table
+        The attempt's order, and the calls of its run.
+    loan : Loan
+        Copies the results afterwards.
+    given : dict, optional
+        Results that the batch holds instead of the store.
+    refer : callable, optional
+        Returns references to use in place of results.
+    """
+
+    objects: ObjectStore
+    loader: Loader
+    make_missing: MakeMissing
+    order: Order
+    table: CallTable
+    loan: Loan
+    given: HeldInputs | None
+    refer: Refer | None
+    _made_by: dict[int, AttemptId] = field(init=False)
+    """The attempt that has produced each input, by the position of its task."""
+    _found: dict[AttemptId, Any] = field(default_factory=dict)
+    """The inputs that have been read, by those attempts."""
+
+    def __post_init__(self) -> None:
+        self._made_by = dict(self.order.inputs)
+
+    def fill(self, argument: Any) -> Any:
+        """Return an argument with its handles replaced."""
+        if type(argument) is TaskHandle:
+            return self.lookup(argument)
+        if type(argument) in IMMUTABLE or isinstance(self.loan.hint_for(argument), CopyLayout):
+            return argument  # plain data holds no handles, and may be long
+        return substitute(argument, self.lookup)
+
+    def lookup(self, handle: TaskHandle | MapHandle) -> Any:
+        """Return the value that replaces a handle."""
+        if type(handle) is MapHandle and handle.static:
+            return [self.lookup(item) for item in handle]
+        position = self.table.position[handle.id]
+        attempt = self._made_by.get(position)
+        if attempt is None:
+            return self.make_missing(self.order, handle.id, position)
+        return self.read(position, attempt)
+
+    def read(self, task: int, attempt: AttemptId, item: int | None = None) -> Any:
+        """Return an attempt's result or one of its items, or a reference to that."""
+        try:
+            may_refer = item is None and attempt not in self._found
+            reference = self.refer(attempt) if self.refer and may_refer else None
+            if reference:
+                self._found[attempt] = reference
+                return reference
+            if item is not None:
+                on_engine = self.objects.on_engine(("value", attempt))
+                if on_engine is not None:
+                    return on_engine.item(item)
+        except ObjectLost:
+            raise inputs_lost(self.objects, self.order, task) from None
+        value = self._borrow(task, attempt)
+        return value if item is None else value[item]
+
+    def _borrow(self, task: int, attempt: AttemptId) -> Any:
+        """Return an attempt's result, and register it with the loan, which copies it later."""
+        if attempt in self._found:
+            return self._found[attempt]
+        kept = self.given.get(attempt) if self.given else None
+        if kept is None:
+            key = ("value", attempt)
+            try:
+                kept = self._read(key)
+                if type(kept.value) is CachedValue:
+                    kept = self.loader.load(kept.value, attempt)
+            except ObjectLost:
+                raise inputs_lost(self.objects, self.order, task, self.given or ()) from None
+        value = self.loan.borrow(kept)
+        self._found[attempt] = value
+        return value
+
+    def _read(self, key: Key) -> StoredValue:
+        if not self.table.classes:
+            return self.objects.kept(key)
+        with reading_inputs(self.table.classes):
+            return self.objects.kept(key)
+
+
+def _column_binder(calls: CallColumns) -> Bind:
+    """Bind the items of a map whose arguments are immutable, without creating a `Call` for each."""
+    fn = calls.shared.fn
+    args = calls.shared.args
+    kwargs = calls.shared.kwargs
+    partial = functools.partial
+    positional_count = len(calls.columns) - len(calls.names)
+    positional = calls.columns[:positional_count]
+    named = list(zip(calls.names, calls.columns[positional_count:], strict=True))
+    has_one_argument = positional_count == 1 and not (named or args or kwargs)
+    if has_one_argument:
+        (items,) = positional
+        if isinstance(fn, Wrapper):
+            fn = fn.for_one_argument()
+        return lambda index, _: partial(fn, items[index])
+
+    def bind(index: int, _: HeldInputs | None) -> functools.partial[Any]:
+        own_args = [column[index] for column in positional]
+        own_kwargs = {name: column[index] for name, column in named}
+        return partial(fn, *own_args, *args, **own_kwargs, **kwargs)
+
+    return bind

@@ -1,0 +1,124 @@
+"""Executes the orders that call no function of the user's, but rearrange stored results.
+
+- `EXPAND` lists the items of a dynamic map, which is a map over the result of another task.
+- `GATHER` collects the results of a map's items into a list.
+- `JOIN` gives a task that has returned a workflow the result of that workflow.
+
+Their results are `Part`s: stored values, which are stored again without a copy, or values that stay on Dask or Ray.
+`CallRunner.prepare` has them executed as attempts, like any call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import itemgetter
+from typing import Any
+
+from agentflow.core.control.commands import (
+    TaskKind,
+)
+from agentflow.core.nodes.messages import Order
+from agentflow.core.scheduling.map_items import is_stored, items_of
+from agentflow.errors import (
+    ObjectLost,
+)
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.call_arguments import InputsLost, MakeMissing, inputs_lost
+from agentflow.execution.worker.call_tables import CallTables
+from agentflow.execution.worker.completions import Unstored
+from agentflow.ids import AttemptId, TaskId
+from agentflow.objects.base import ObjectStore
+from agentflow.objects.engine_values import Part, joined
+from agentflow.objects.lending import StoredValue, combine
+from agentflow.serialization.sent_classes import reading_inputs
+
+
+class Combiner:
+    """Executes those orders on the results in a store. It has no state of its own, so all threads share it."""
+
+    def __init__(self, objects: ObjectStore, tables: CallTables, make_missing: MakeMissing) -> None:
+        self._objects = objects
+        self._tables = tables
+        self._make_missing = make_missing
+
+    def perform(self, order: Order, table: CallTable) -> Any:
+        """Execute an order, and return its result."""
+        with reading_inputs(table.classes):
+            match order.kind:
+                case TaskKind.EXPAND:
+                    return self._expand(order)
+                case TaskKind.GATHER:
+                    return self._gather(order)
+                case TaskKind.JOIN:
+                    return self._join(order)
+                case TaskKind.OPTIONAL_GATHER:
+                    try:
+                        return self._gather(order)
+                    except InputsLost:
+                        return Unstored(0)  # no task reads this list, so its items are not recomputed
+        assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
+        return None
+
+    def _expand(self, order: Order) -> Part:
+        """Return the items of the result that a dynamic map goes over."""
+        table = self._tables.get(order)
+        call = table.calls[order.call]
+        assert call is not None, "an expander has the call of its map"
+        name = call.args[0].id
+        position = table.position[name]
+        attempt = dict(order.inputs).get(position)
+        if attempt is None:
+            source = StoredValue(self._make_missing(order, name, position))
+        else:
+            part = self._part(order, position, attempt)
+            if isinstance(part, StoredValue):
+                source = part
+            elif part.length is not None:  # each item can be read from the engine
+                return part
+            else:
+                source = self._value(order, position, attempt)
+        # Iterating exhausts an iterator and may modify another object, which other tasks may also read. Use a
+        # copy then.
+        is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
+        return combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
+
+    def _gather(self, order: Order) -> Part:
+        """Return the list of the results of a map's items, in their order."""
+        made_by = dict(order.inputs[1:])  # the first input is the list of the items
+        return joined([self._part(order, task, made_by[task]) for task in sorted(made_by)], list)
+
+    def _join(self, order: Order) -> Part:
+        """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
+        made_by = dict(order.inputs)
+        table = self._tables.get(order)
+
+        def value_of(name: TaskId) -> Part:
+            position = table.position[name]
+            return self._part(order, position, made_by[position])
+
+        # A final map has a list of tasks.
+        ends = [
+            joined(map(value_of, end), list) if isinstance(end, list) else value_of(end)
+            for end in table.ends.values()
+        ]
+        if len(ends) == 1:
+            (end,) = ends
+            # A value that was read from a file or the cache is for one reader. `combine` gives each reader a copy.
+            return combine([end], itemgetter(0)) if isinstance(end, StoredValue) else end
+        names = list(table.ends)
+        return joined(ends, lambda values: dict(zip(names, values, strict=True)) or None)
+
+    def _part(self, order: Order, task: int, attempt: AttemptId) -> Part:
+        """Return a result that will be stored again under another key. One that is on an engine stays there."""
+        on_engine = self._objects.on_engine(("value", attempt))
+        if on_engine is None or on_engine.is_lost:
+            return self._value(order, task, attempt)
+        return on_engine
+
+    def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:
+        try:
+            kept = self._objects.kept(("value", attempt))
+            return self._tables.loader.load(kept.value, attempt) if type(kept.value) is CachedValue else kept
+        except ObjectLost:
+            raise inputs_lost(self._objects, order, task) from None
