@@ -26,8 +26,8 @@ mutant(
     "drops the values that a batch holds when it is cut short",
     (
         "agentflow.execution.worker.batch_run",
-        "        self._store_held()\n        ends = [",
-        "        ends = [",
+        "        self._store_held()\n        reports = [",
+        "        reports = [",
     ),
     killers=FUZZER,
 )
