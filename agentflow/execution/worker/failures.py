@@ -1,7 +1,10 @@
 """Converts a task's exception into a report for the masters and a form that can be stored.
 
-Only the `LatestFailure` keeps a task's local variables alive.
-Any exception can be reported, however large or broken it is.
+The masters get an `ErrorReport`, which is only text. Any exception can be reported, however large or broken it is.
+The store gets a `Raised`, which has the exception itself, so that `result()` can raise it again.
+
+A real traceback keeps the local variables of its frames alive, and a map may fail thousands of times. So a `Raised` has a
+synthetic traceback, and only the `LatestFailure` keeps its variables, for a debugger.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ from agentflow.serialization.exceptions import chain_of, message_of, pack_except
 MAX_ERROR_CHARS: Final = 20_000
 """The number of characters that are kept of an exception's message and of its traceback."""
 
+_MAX_REPORT_CHARS: Final = 2 * MAX_ERROR_CHARS
+
 FRAME_CHARS: Final = 1000
 """Ample for one frame of a formatted traceback."""
 
@@ -50,10 +55,12 @@ def report_chars(error: BaseException) -> int:
     """Return a high estimate of the length of `report_of(error)`, which takes much longer to compute."""
     chars = 0
     for cause in chain_of(error):
-        if "__notes__" in vars(cause):
-            return 2 * MAX_ERROR_CHARS
-        chars += 2 * len(message_of(cause)) + FRAME_CHARS * (1 + len(list(walk_tb(cause.__traceback__))))
-    return min(chars, 2 * MAX_ERROR_CHARS)
+        if "__notes__" in vars(cause):  # notes may have any length
+            return _MAX_REPORT_CHARS
+        frame_count = len(list(walk_tb(cause.__traceback__)))
+        chars += 2 * len(message_of(cause))  # the traceback repeats the message
+        chars += FRAME_CHARS * (frame_count + 1)  # one more for the heading and the type
+    return min(chars, _MAX_REPORT_CHARS)
 
 
 def error_from_report(report: ErrorReport) -> AgentflowError | None:
@@ -84,7 +91,7 @@ def shorten(text: str, limit: int = MAX_ERROR_CHARS) -> str:
 class Raised:
     """The exception that ended an attempt, with a traceback of the user's frames.
 
-    Only `LatestFailure` sets `scopes`, which stay in this process.
+    `scopes` has the variables of those frames. Only `LatestFailure` sets it, and it is not pickled.
     """
 
     def __init__(self, error: BaseException, trace: TracebackType | None) -> None:
@@ -100,15 +107,17 @@ class Raised:
         return _raised, (pack_exception(self.error, with_outline=True), places_of(self.trace))
 
 
-def _raised(error: bytes, places: tuple[Place, ...]) -> Raised:
-    return Raised(unpack_exception(error), traceback_of(places))
+def _raised(error: bytes, frames: tuple[Place, ...]) -> Raised:
+    """Unpickle a `Raised`. Stored pickles have this name."""
+    return Raised(unpack_exception(error), traceback_of(frames))
 
 
 class LatestFailure:
     """Keeps the variables of one failed call for a debugger, while its exception is stored. `_lock` guards it.
 
-    That call belongs to the run that failed last. Among its tasks with the most attempts it is the first, whose error
-    `result()` raises.
+    It should be the call whose error `result()` raises. So a failure replaces the kept one if it belongs to another run,
+    or is a later attempt, or has the same number and an earlier task. If items 5, 2 and 7 of a map fail in that order, the
+    variables of item 2 are kept, until a retry of any item fails.
     """
 
     def __init__(self) -> None:
@@ -116,6 +125,7 @@ class LatestFailure:
         self._kept: weakref.ref[Raised] | None = None
         self._run = ""
         self._rank = (0, 0)
+        """Within a run, the failure with the highest rank is kept."""
 
     def record(self, order: Order, error: BaseException) -> Raised:
         """Return `without_frames(error)`, with its variables if they replace those that were kept."""
@@ -144,11 +154,11 @@ def without_frames(error: BaseException) -> Raised:
     stored separately, so that those lines appear once, and last, when the error is raised again for a reader
     of the result.
     """
-    places = places_of(error.__traceback__)
+    frames = places_of(error.__traceback__)
     for cause in chain_of(error):
-        passed = users(places_of(cause.__traceback__))
-        is_users = any(not place.is_library for place in passed)
-        cause.with_traceback(traceback_of(passed) if is_users and cause is not error else None)
+        shown = users(places_of(cause.__traceback__))
+        has_user_code = any(not frame.is_library for frame in shown)
+        cause.with_traceback(traceback_of(shown) if has_user_code and cause is not error else None)
         if isinstance(cause, AttributeError):
-            cause.obj = None
-    return Raised(error, traceback_of(users(places)))
+            cause.obj = None  # the object that lacked the attribute may be large
+    return Raised(error, traceback_of(users(frames)))

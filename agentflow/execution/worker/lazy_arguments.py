@@ -2,7 +2,15 @@
 
 Even in C, copying a table of 50,000 rows takes thousands of times as long as a call that reads one of them. If
 a function's bytecode only indexes, searches, measures or iterates over a parameter, the function cannot tell
-what type it has, and gets a `LazyCopy`. Any other use, such as passing it on, gets an ordinary copy.
+what type it has, and gets a `LazyCopy`. Any other use, such as passing it on, gets an ordinary copy:
+
+    def price(name, products):
+        return products[name]["price"]  # copies one row
+
+    def report(name, products):
+        return render(name, products)  # copies the whole table
+
+`copy_call` is the entry point for all calls with mutable arguments, on the thread that makes the call.
 
 Invariant: every mutable object that a call obtains is its own copy, with the aliasing of an ordinary one.
 """
@@ -23,17 +31,25 @@ from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.copying import IMMUTABLE, CopyContext
 
 LAZY_FROM_ITEMS: Final = 1000
+"""A shorter dict or list always gets an ordinary copy."""
 
 ROWS_PER_LOOKUP: Final = 32
-"""A lazy lookup costs at most as much as copying this many rows in bulk."""
+"""A lazy lookup costs at most as much as copying this many rows in bulk.
+
+So after 100 lookups in a table of 3,200 rows, the call gets a complete copy, and has spent at most twice its cost.
+"""
 
 _LOOKUPS: Final = ("__contains__", "__getitem__", "__len__", "get")
 _TABLES: Final = (dict, list)
 
 _QUERY: Final = (
-    r"(?im)\bselect\s|~|(^\s*from\s+|\bjoin\s+|[-+*/@(=]\s*){name}\b|\b{name}\s*[-+*/<>[]|^{name}$"
+    r"(?im)\bselect\s"  # SQL
+    r"|~"  # a formula: y ~ name
+    r"|(^\s*from\s+|\bjoin\s+|[-+*/@(=]\s*){name}\b"  # from name, join name, 2 * name, C(name)
+    r"|\b{name}\s*[-+*/<>[]"  # name > 2, name[0]
+    r"|^{name}$"  # the name alone
 )
-"""SQL, a formula, or an expression such as `C(name)` or `2 * name`. Words around the name are not enough."""
+"""Matches a text in which a library may evaluate the variable `name`. Words around the name are not enough."""
 
 _CallParts: TypeAlias = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 
@@ -55,44 +71,50 @@ def _copy_whole(context: CopyContext, fn: Any, args: tuple[Any, ...], kwargs: di
 
 
 def _copy_lazily(context: CopyContext, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _CallParts:
-    places: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
-    tables = {
-        place: (value, layout)
-        for place, value in places
-        if type(value) in _TABLES
-        and len(value) >= LAZY_FROM_ITEMS
-        and (layout := _layout_if_lazy(context, value))
-        and _is_only_read(fn, place)
-    }
-    if not tables:
+    """Copy a call, with a `LazyCopy` for each long table that the function only reads."""
+    # The key of an argument is its position or its keyword.
+    arguments: list[tuple[int | str, Any]] = [*enumerate(args), *kwargs.items()]
+    lazy_layouts = {}
+    for key, value in arguments:
+        layout = _layout_if_lazy(context, value)
+        if layout and _is_only_read(fn, key):
+            lazy_layouts[key] = layout
+    if not lazy_layouts:
         return _copy_whole(context, fn, args, kwargs)
-    context.has_loose_items, lock = True, threading.RLock()
-    lent = [
-        LazyCopy(context, lock, *tables[place]) if place in tables else context.copy_all(value)
-        for place, value in context.keep_alive(places)
+    context.has_loose_items = True  # rows will be copied apart from their tables
+    lock = threading.RLock()
+    copies = [
+        LazyCopy(context, lock, value, lazy_layouts[key]) if key in lazy_layouts else context.copy_all(value)
+        for key, value in context.keep_alive(arguments)
     ]
-    return fn, tuple(lent[: len(args)]), dict(zip(kwargs, lent[len(args) :], strict=True))
+    return fn, tuple(copies[: len(args)]), dict(zip(kwargs, copies[len(args) :], strict=True))
 
 
 def _layout_if_lazy(context: CopyContext, value: Any) -> CopyLayout | None:
-    """Return the layout of stored plain data, unless an ordinary copy is likely to be faster."""
+    """Return the layout of a long table of stored plain data, unless an ordinary copy is likely to be faster."""
+    if type(value) not in _TABLES or len(value) < LAZY_FROM_ITEMS:
+        return None
     if type(value) is list and type(value[0]) in IMMUTABLE:
         return None
     layout = context.hint_for(value)
     return layout if isinstance(layout, CopyLayout) and not layout.is_read_widely else None
 
 
-def _is_only_read(fn: Any, place: int | str) -> bool:
+def _is_only_read(fn: Any, key: int | str) -> bool:
     """Return whether a function certainly only reads the argument with this position or keyword."""
-    if isinstance(fn, Wrapper) and isinstance(place, str) and fn.forwards(place):
+    if isinstance(fn, Wrapper) and isinstance(key, str) and fn.forwards(key):
         fn = fn.fn
     if type(fn) is not types.FunctionType:
         return False
     code = fn.__code__
-    if isinstance(place, int):
-        name = code.co_varnames[place] if place < code.co_argcount else ""
+    if isinstance(key, int):
+        if key >= code.co_argcount:  # it goes to *args
+            return False
+        name = code.co_varnames[key]
     else:
-        name = "" if place in code.co_varnames[: code.co_posonlyargcount] else place
+        if key in code.co_varnames[: code.co_posonlyargcount]:  # it goes to **kwargs
+            return False
+        name = key
     if name not in read_only_parameters(code, has_builtin_len="len" not in fn.__globals__, may_bind=False):
         return False
     return not is_named_in_text(fn, name)
@@ -130,6 +152,7 @@ class LazyCopy:
 
 
 def _forward(lazy: LazyCopy, target: Any, kind: type) -> None:
+    """Make `target` answer those lookups of a lazy copy that a `kind` of table has."""
     for name in _LOOKUPS:
         if hasattr(kind, name):
             setattr(lazy, name, getattr(target, name))
@@ -165,7 +188,7 @@ class _Rows:
 
     def __getitem__(self, key: Any) -> Any:
         if type(key) is slice and type(self._stored) is list and self._source() is self._stored:
-            return [self[at] for at in range(len(self._stored))[key]]
+            return [self[index] for index in range(len(self._stored))[key]]
         with self._lock:
             source = self._source()
             return self._context.copy_all(source[key]) if source is self._stored else source[key]
@@ -177,12 +200,14 @@ class _Rows:
         """Return the complete copy, which contains the rows that were copied before."""
         with self._lock:
             copied = self._context.copy_all(self._stored)
-        self._layout.is_read_widely = True
-        if (lazy := self._lazy()) is not None:
+        self._layout.is_read_widely = True  # later calls get an ordinary copy at once
+        lazy = self._lazy()
+        if lazy is not None:
             _forward(lazy, copied, type(copied))
         return copied
 
     def _source(self) -> Any:
+        """Count a lookup, and return what should answer it: the stored table or the complete copy."""
         self._lookups_left -= 1
         # If another argument or a row refers to the table, the call has a complete copy, and may have changed it.
         is_lazy = self._lookups_left > 0 and id(self._stored) not in self._context.memo
