@@ -1,6 +1,12 @@
 """Compiles workflows into calls, runs the calls on workers, and stores their results.
 
-An `Order` is the leader's assignment of one attempt of a task to a worker. It goes through these steps:
+- An *order* is the leader's assignment of one attempt of a task to a worker.
+- A *slot* is a worker's capacity for one call at a time. A *batch* is the orders that run in it one after another.
+- A *call* is the task's function with its arguments. Its *outcome* is its result or exception, with its times and output.
+- A *completion* tells the masters how an attempt has ended. The result itself goes to the *store*.
+- An *engine* is Dask or Ray.
+
+An order goes through these steps:
 
 1. The worker's state machine emits `Execute`, and the host calls `RunnerLauncher.launch`.
 2. `WorkerRunner.start` makes a `RunningBatch` of the order, or of a batch of orders, for threads, processes or

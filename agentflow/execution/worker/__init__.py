@@ -1,11 +1,24 @@
-"""Runs the orders of a worker. The guide of `agentflow.execution` has the steps.
+"""Runs the orders of a worker. The guide of `agentflow.execution` defines the words and has the steps.
 
-- They are in `launcher`, `worker_runner`, `batch_run`, `batch_calls`, `call_runner` and `attempt`. `work` is the worker's
-  side of a running batch, and `failures` converts exceptions to reports.
-- `running_batch` is the interface to a batch on any executor. `batch_factory` chooses its implementation: `thread_batch`,
-  `single_attempt`, or that of `processes` or `engines`.
-- `open_orders` has the orders that are not reported yet, and `small_results` the outcomes that are only small results.
-- `lazy_arguments` copies only the rows that a call looks up in a long table.
+From an order to its call, in reading order:
+
+- `launcher` and `worker_runner` receive the orders, and report their completions. `open_orders` has the unreported ones.
+- `work` is what the worker keeps about one batch. `running_batch` is the interface to a batch on any executor, and
+  `batch_factory` chooses its implementation: `thread_batch`, `single_attempt`, or that of `processes` or `engines`.
+- `batch_run` goes through the orders of a batch, and `batch_calls` times each call.
+- `call_runner` turns an order into a call. `call_tables` reads the run's calls, `call_arguments` replaces handles by
+  results, and `lazy_arguments` copies only the rows that a call looks up in a long table. `combining` executes the orders
+  that have no function of the user's.
+- `attempt` makes the call.
+
+From its outcome to the masters:
+
+- `completions` stores a result or an exception, and `small_results` lets many small results be stored together.
+- `failures` converts exceptions to reports.
+
+For particular features:
+
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
+- `shared_arguments` finds the slow copies of arguments that the user could avoid.
 """

@@ -1,4 +1,17 @@
-"""Chooses the runner and the kind of `RunningBatch` for a worker's work."""
+"""Chooses the runner and the kind of `RunningBatch` for a worker's work.
+
+The first row that applies decides:
+
+    the work                                        its batch
+    shares a slot (`concurrency=`)                  `SingleAttempt`, unless it has to move to the pool
+    is for agentflow's threads                      `ThreadBatch`, or with locks `SingleAttempt`
+    only combines stored results                    `SingleAttempt`, on a thread of the factory
+    is for agentflow's processes                    `ProcessBatch`, or with locks `SingleAttempt`
+    is for Dask or Ray                              `EngineBatch`
+    is for any other executor                       `SingleAttempt`
+
+Work for the threads may later move to a process of the pool. The worker then asks `in_process` for a new batch.
+"""
 
 from __future__ import annotations
 
@@ -49,11 +62,12 @@ class BatchFactory:
         """Return the batch for new work, and change its `runner` if the executor does not take it directly."""
         first = work.orders[0]
         executor = work.executor
-        if first.slot and not work.needs_pool:
+        in_shared_slot = bool(first.slot)
+        if in_shared_slot and not work.needs_pool:
             work.runner = self._shared
         if work.is_on_own_threads:
             return self._on_own_threads(work)
-        if len(work.orders) == 1 and not first.slot and not self._services.calls.is_user_call(first):
+        if len(work.orders) == 1 and not in_shared_slot and not self._services.calls.is_user_call(first):
             # The order only combines stored values, which need not leave this process for that.
             work.runner = self._combining_thread(getattr(executor, "name", "runner"))
             return self._plain_call(work, Location.THREAD)
@@ -94,6 +108,7 @@ class BatchFactory:
 
     def _on_own_threads(self, work: Work) -> RunningBatch:
         is_batch = self._runs_as_batch(work)
+        # Admission decides when a batch gets a thread, and moves work to the pool of processes.
         if isinstance(work.runner, ThreadRunner) and (is_batch or work.needs_pool):
             submit = functools.partial(self._admit, work.runner, work)
         else:

@@ -1,6 +1,9 @@
 """The interface through which a worker controls its work, wherever that runs.
 
 `ThreadBatch`, `ProcessBatch`, `EngineBatch` and `SingleAttempt` implement it, and `BatchFactory` chooses among them.
+
+`WorkerRunner` calls `start`, and when the runner has finished, `finish` and `release_output`. In between it may interrupt
+the batch with `expire`, `cancel`, `recall` or `cut`. To *return* an order is to give it back to the masters unstarted.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ class RunningBatch(Protocol):
         """Pass the batch to its runner as one call. `ended` receives the outcome of that call."""
 
     def finish(self, outcome: CallOutcome) -> Sequence[Ended]:
-        """Complete the attempts that are not reported yet, given that outcome."""
+        """Complete the attempts that are not reported yet, given the outcome that `ended` has received."""
 
     def release_output(self, outcome: CallOutcome) -> None:
         """Update the board of live output after the last report."""
@@ -60,10 +63,13 @@ class RunningBatch(Protocol):
         """Return the unstarted orders when the current call ends."""
 
     def cut(self) -> None:
-        """Return them now, because the current call waits for other tasks. Only calls in this process report that."""
+        """Return the unstarted orders now, because the current call waits for other tasks.
+
+        Only a call in this process can tell the worker that it waits.
+        """
 
     def stack(self, order: Order) -> Stack:
-        """Return where an attempt is that no thread of this process is running. This may block."""
+        """Return the stack of an attempt that is not running on a thread of this process. This may block."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,9 +87,9 @@ class WorkerServices:
     alarms : Alarms
         Cuts slow batches short.
     report : callable
-        Receives the completions of some work that precede those of `finish`.
+        `report(completions, work)` reports attempts while their batch is still running.
     receive : callable
-        Receives the other messages of its calls.
+        Receives the other messages of the calls, such as `Called`, `Marked` and `LostTime`.
     """
 
     calls: CallRunner

@@ -1,4 +1,9 @@
-"""Runs one order as a plain call of a runner: under locks, in a shared slot, or on an executor that takes no batches."""
+"""Runs one order as a plain call of a runner.
+
+A batch stores each result as soon as its call returns. That does not suit a task that holds locks, whose result must be
+discarded if it has lost one. Nor can a shared slot (`concurrency=`) or a plain executor of the user's run a batch. In these
+cases the runner only makes the call, and `finish` stores its outcome.
+"""
 
 from __future__ import annotations
 
@@ -82,6 +87,7 @@ class SingleAttempt:
         return self._stack(order)
 
     def _call(self) -> BoundCall:
+        """Return what the runner has to call."""
         work = self.work
         calls = self._services.calls
         if self.location is Location.THREAD:

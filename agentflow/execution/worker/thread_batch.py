@@ -1,4 +1,8 @@
-"""Runs a batch of orders on one of agentflow's own threads."""
+"""Runs a batch of orders on one of agentflow's own threads.
+
+`ThreadBatch` only connects the parts: `BatchRun` goes through the orders, `batch_calls` makes each call, and `CallRunner`
+stores the results, all on that thread. The worker interrupts the batch from other threads; see `RunningBatch`.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ from agentflow.task_output import captured_output
 
 
 class ThreadBatch:
-    """The `RunningBatch` on a thread. `submit(call, ended)` gives it one."""
+    """The `RunningBatch` on a thread. `submit(call, ended)` has a thread make `call`, and pass its outcome to `ended`."""
 
     location = Location.THREAD
     can_return = True
@@ -49,7 +53,7 @@ class ThreadBatch:
         self._submit(self._run, ended)
 
     def finish(self, outcome: CallOutcome) -> Sequence[Ended]:  # noqa: D102
-        if outcome.error is not None:
+        if outcome.error is not None:  # of `_run` itself; the errors of tasks are in their completions
             return self._services.complete_unreported(self.work, outcome)
         ends: list[Ended] = outcome.value
         return ends
@@ -75,12 +79,13 @@ class ThreadBatch:
         return OUTSIDE_CALL
 
     def _run(self) -> list[Ended]:
+        """Run the batch on this thread, and return the completions that were not reported meanwhile."""
         work = self.work
         calls = self._services.calls
         work.began_at = calls.clock()
         table = calls.table_in_memory(work.orders[0])
         if calls.groups_small():
-            constants = table.constants if table else tuple
+            constants = table.constants if table else lambda: ()
             self._batch.collect_small(work.complete_small, is_sent=False, constants=constants)
         context = work.local_context(self._services.receive)
         with batch_calls(calls, work.orders, context, cpu_clock=THREAD_TIME) as perform:
@@ -97,22 +102,25 @@ class ThreadBatch:
         self,
         perform: Callable[..., CallOutcome],
         watches: list[list[CodeWatch]],
-        at: int,
+        index: int,
         given: HeldInputs | None,
     ) -> CallOutcome:
-        outcome = perform(at, given)
+        """Make a call of a run with a cache, and check that the code and variables behind its key have not changed."""
+        outcome = perform(index, given)
         self.work.pending.note_ended()
-        for watch in watches[at]:
+        for watch in watches[index]:
             watch.check_between_calls(outcome.finished - outcome.started)
         return outcome
 
 
 def _report(work: Work, services: WorkerServices, core_waits: CoreWaitClock, ends: list[Ended]) -> None:
+    """Report completions while the batch is still running."""
     work.core_wait_secs = core_waits.lap()
     services.report(work.published(ends), work)
 
 
 def _complete(work: Work, calls: CallRunner, order: Order, outcome: CallOutcome) -> tuple[Ended, bool]:
+    """Store an outcome. Return its completion, and whether later tasks can read a result."""
     if len(work.orders) == 1 and captured_output.is_worker_process():
         # `ThreadRunner._perform` has begun this measurement.
         outcome.peak_bytes = peak_meter().leave(outcome.finished - outcome.started)
