@@ -17,7 +17,7 @@ An order goes through these steps:
    task handles are replaced by results, and `Attempts.run` makes the call. An external executor is sent an `Attempt`,
    from `CallRunner.attempt_of`.
 4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
-   masters. Small results are collected as `SmallResults`, and are stored and reported together.
+   masters. Small results are collected as `SmallOutcomes`, and are stored and reported together.
 
 The packages:
 

@@ -213,9 +213,8 @@ class Placer:
             # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
             settings_classes = namespaces_in(contents.objects)
             contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
-        constants = constants_in(
-            calls[:1]
-        )  # only the first call is searched, since a constant slows every result
+        # Only the first call is searched, since a constant slows every result.
+        constants = constants_in(calls[:1])
         if not contents.objects and not constants:
             return Capture(contents, constants, snapshot=None)
         # A thread keeps its copy between batches, so a process does too: a dict that the calls use as a memo stays filled.

@@ -13,7 +13,7 @@ From an order to its call, in reading order:
 
 From its outcome to the masters:
 
-- `completions` stores a result or an exception, and `small_results` lets many small results be stored together.
+- `completions` stores a result or an exception, and `small_outcomes` lets many small results be stored together.
 - `failures` converts exceptions to reports.
 
 For particular features:

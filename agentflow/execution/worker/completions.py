@@ -48,7 +48,7 @@ from agentflow.execution.submission.compile import CallTable, compile_growth, is
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.execution.worker.failures import LatestFailure, report_of, shorten, without_frames
-from agentflow.execution.worker.small_results import SmallResults
+from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.timeouts import CallTimedOut
 from agentflow.ids import AttemptId
@@ -376,7 +376,7 @@ class Completer:
         return self._objects.groups_small and all_fit_limit
 
     def store_small(
-        self, orders: Sequence[Order], small: SmallResults, pending: PendingEntries
+        self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingEntries
     ) -> Sequence[int] | None:
         """Store small results of a batch, also in their run's cache, and return their sizes in the store.
 

@@ -18,7 +18,7 @@ from agentflow.ids import AttemptId
 from agentflow.objects.small_pickles import values_of
 
 
-class SmallResults(NamedTuple):
+class SmallOutcomes(NamedTuple):
     """A table with one list for each column, and one row for each attempt, in batch order.
 
     Attributes
@@ -45,7 +45,7 @@ class SmallResults(NamedTuple):
     peak_bytes: list[int]
 
     @classmethod
-    def of_rows(cls, cells: list[Any]) -> SmallResults:
+    def of_rows(cls, cells: list[Any]) -> SmallOutcomes:
         """Return the table for a flat list: the cells of the first row, then those of the second, and so on."""
         width = len(cls._fields)
         return cls._make(cells[column::width] for column in range(width))
@@ -79,7 +79,7 @@ class SmallResults(NamedTuple):
         >>> cells = []
         >>> for attempt in range(1, 21):
         ...     cells += [attempt, "result", 8, None, 0.0, 0.0, 0.0, 4096 if attempt == 18 else 0]
-        >>> table = SmallResults.of_rows(cells)
+        >>> table = SmallOutcomes.of_rows(cells)
         >>> [(type(report).__name__, report.attempt) for report in table.completions(table.sizes)]
         [('CompletedRange', 1), ('Completion', 18), ('Completion', 19), ('Completion', 20)]
         """
