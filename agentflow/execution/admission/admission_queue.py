@@ -11,7 +11,8 @@ Whether a waiting batch starts is decided by the first of these rules that appli
 
 If several batches may start, `take_turn` chooses among them.
 
-Invariant: every batch starts eventually, even if the running ones never end, because they may be waiting for it.
+Invariant: a batch that the pool does not hold back starts eventually, even if the running ones never end, because they may
+be waiting for it. Rule 1 goes before rule 2, so the other batches depend on the invariant of `pool`.
 
 Examples
 --------
@@ -66,7 +67,10 @@ PATIENCE_SECS: Final = 10.0
 """If no batch has started or ended for this long, more are started."""
 
 SERIAL_PATIENCE_SECS: Final = 1.0
-"""Replaces `PATIENCE_SECS` if only one batch is running, or if the batches hold the GIL, as a busy loop does."""
+"""Replaces `PATIENCE_SECS` if only one batch is running, or if the batches hold the GIL, as a busy loop does.
+
+It does not apply while as many batches are running as fit into memory.
+"""
 
 PRIORITY_SECS: Final = 25.0
 """The waiting time that is worth one level of priority, as in the masters' queue."""
@@ -107,7 +111,10 @@ class Profile:
     call_secs: float | None = None
     """The CPU time per call in the last batch that ended, or None if none has."""
     is_light: bool = False
-    """Whether the last batch that ended used far less CPU time than the batches that ran beside it."""
+    """Whether the last batch that ended used far less CPU time than the batches that ran beside it.
+
+    The gate also clears it in the middle of a batch, as soon as that reports calls that have computed.
+    """
     function: object = None
     """Identifies the function, as `FunctionPlacement.function` does. If the function is unknown, its run does."""
 
@@ -294,6 +301,7 @@ class AdmissionQueue:
         run = oldest.order.run
         priority = oldest.order.priority
         alike = [other for other in tickets if other.order.run == run and other.order.priority == priority]
+        # `ordinal` is the task's number in its run's depth-first order, or 0 if it has none.
         first = min(alike, key=lambda ticket: (ticket.order.ordinal, ticket.order.task))
         # If the run kept its earliest time of arrival, other runs would never get a turn.
         oldest.arrived = first.arrived
