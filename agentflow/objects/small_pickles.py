@@ -1,8 +1,12 @@
 """Takes the snapshots of a batch's small results, as pickles where that is cheaper than copying them.
 
-The *snapshot* of a result preserves it as the call returned it. It is a `SmallPickle` if the result has only built-in
-types, and otherwise a copy from `small_results`. A pickle is faster to make, and also serves as the message from a worker
-process and as the stored value. Only a reader loads it. The thread that runs a batch calls `Snapshots.take` for each result.
+The *snapshot* of a result preserves it as the call returned it. It is usually a `SmallPickle` if the result has only
+built-in types, and otherwise a copy from `small_results`. A pickle is faster to make, and also serves as the message from a
+worker process and as the stored value. Only a reader loads it. The thread that runs a batch calls `Snapshots.take` for each
+result.
+
+There are exceptions. A single number or string is its own snapshot. Built-in data is copied if it has a NaN, if it has a set
+and stays in this process, or if the latest sample has decided against pickles; see `Snapshots`.
 
 Pickles have one drawback: each load creates all strings again, whereas copies share theirs. A million records would have a
 million copies of each key. So the *shared* objects stay outside the pickles: the strings that recur in the batch, and the
@@ -117,7 +121,8 @@ class Snapshots:
     Parameters
     ----------
     is_sent : bool
-        Whether the results leave this process, and so are pickled in any case.
+        Whether the results leave this process. Even a copy is then pickled later, to be sent, so copying would neither keep
+        the order of a set nor share a string.
     constants : sequence
         The immutable objects that keep their identity in the results.
 
@@ -258,7 +263,11 @@ class _BuiltInPickler(pickle.Pickler):
 
 
 class _LatestPickle:
-    """A file for one small pickle. A pickler writes 64 kB at a time, so little is wasted on a large value."""
+    """A file for one small pickle. A pickler writes 64 kB at a time, so little is wasted on a large value.
+
+    It keeps only the latest write. That is the whole pickle, because `MAX_BYTES` is below 64 kB: a pickle that takes several
+    writes has one that is too long, and is refused.
+    """
 
     __slots__ = ("data",)
 

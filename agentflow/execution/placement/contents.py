@@ -5,7 +5,8 @@ it. A *sentinel* is a bare `object()`. The result of the search is a `CallConten
 
 The search is done by pickling, because only the pickler knows what a pickle will contain: any class may define
 `__reduce__`. For each object other than built-in data, the pickler calls a *reducer*, `reducer(obj, usual)`. Ours record
-the object. They then return `usual(obj)`, so that the pickler goes on to the object's parts, or a replacement without parts.
+the object. They then return `usual(obj)`, so that the pickler goes on to the object's parts, or a replacement. Most
+replacements have no parts. That of a DataFrame has its cells of Python objects, and that of a settings class its settings.
 
     >>> import io
     >>> met = []
@@ -110,9 +111,12 @@ class CallContents:
         self.argument_bytes = 0
         """An estimate of the size of all arguments."""
         self.modules: set[str] = set()
-        """The modules that a process imports to read the calls."""
+        """The modules that a process imports to read the calls. Only `add_calls` fills it, and not the second search."""
         self.code: dict[int, Any] = {}
-        """All code that either search has met, and also the modules and built-in functions, by `id`."""
+        """All code that either search has met, and also the modules and built-in functions, by `id`.
+
+        The second search does not add the classes in `namespaces`.
+        """
         self.has_objects = False
         """Whether the second search has met more than code and built-in data. Unpickling such an object may fail."""
         self.namespaces: set[type] = set()

@@ -14,6 +14,8 @@ Only the decisions of "auto" change afterwards. For example, in `cluster.map(sco
   becomes THREADS and SHARED.
 - If a new process fails to import a module that `score` needs, the process pool calls `settle` during the run. The
   placement becomes THREADS and stays COPIED, because earlier calls have had copies.
+- If a result cannot be sent back from a process, `Work.stay_on_threads` in `worker/work.py` calls `settle` likewise, and
+  the affected calls run again on threads.
 - If nothing of the kind happens, it stays EITHER, and the pool decides for each batch.
 
 `placer` creates the placements of a workflow, and stores them as `Placements` in the workflow's `CallTable`. Workers,
@@ -118,7 +120,7 @@ class FunctionPlacement:
     runs_on: RunsOn
     variables: Variables
     why: str
-    """The reason for `runs_on`. It completes the sentence "The calls ran on threads, because ..."."""
+    """The reason for `runs_on`. It completes the sentence "The calls ran on threads (or in processes), because ..."."""
 
     # --- What was found in the calls; see `set_needs`, `set_snapshot` and `drop_snapshot` -------------------
 

@@ -213,13 +213,16 @@ class Placer:
             # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
             settings_classes = namespaces_in(contents.objects)
             contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
-        # Only the first call is searched, since a constant slows every result.
+        # A constant is an object that must keep its identity in pickles, such as a sentinel; see `call_constants`.
+        # Only the first call is searched, since each constant is put into the memo for every result's pickle.
         constants = constants_in(calls[:1])
+        # `objects` are what the snapshot has to contain: the callees, and the code and sentinels in the arguments.
         if not contents.objects and not constants:
             return Capture(contents, constants, snapshot=None)
         # A thread keeps its copy between batches, so a process does too: a dict that the calls use as a memo stays filled.
         is_kept = is_auto and len(calls) > 1
         snapshot = Snapshot(contents, constants, self._blobs, is_kept=is_kept)
+        # `has_objects` is not about that list. It says that taking the snapshot met more than code and built-in data.
         if is_auto and contents.has_objects:
             snapshot.check()  # an object may be pickled without an error, and still fail to load
         return Capture(contents, constants, snapshot)
@@ -240,10 +243,13 @@ class Placer:
             case                                       example                           runs_on    variables
             the initializer cannot be pickled          it uses a global lock             THREADS    SHARED
             the calls only write to a module's data    `mylib.seen.append(x)`            THREADS    SHARED
-            coroutines need more than a snapshot       `concurrency=10`, `initializer=`  THREADS    SHARED
+            coroutines on a shared loop; see below     `concurrency=10`, `initializer=`  THREADS    SHARED
             a thread cannot have its own copy          there is an `initializer=`        PROCESSES  COPIED
             processes would not help                   the machine has one core          THREADS    COPIED
             none of these                              `return x * rate`                 EITHER     COPIED
+
+        The third case applies only if the coroutines also use a class with data, or anything of which a thread cannot have
+        its own copy.
 
         If all workers have the executor "processes", the caller then changes the last two cases to PROCESSES.
         """

@@ -33,6 +33,9 @@ copy; see `call_constants`. Pickles and the memory of large arrays are stored as
 
 "Shared" here means that the calls which use one copy have the object in common. It is unrelated to `Variables.SHARED`,
 under which calls use the program's own variables and there is no snapshot.
+
+Threads load copies only under `Variables.COPIED`. Under `Variables.BY_WORKER` they use the program's own variables, and only
+processes load the snapshot.
 """
 
 from __future__ import annotations
@@ -220,6 +223,7 @@ class Snapshot:
 
 def _load(pickles: _Pickles, constants: Constants) -> Loaded:
     """Unpickle what `_Writer.pickle_shared` has pickled."""
+    # No copy exists yet. The shared objects borrow nothing, so an empty one serves to pass the constants.
     shared, also_shared = pickles.load(Loaded([], constants))
     return Loaded(shared + also_shared, constants)
 

@@ -119,6 +119,7 @@ class ThreadCopies:
 
         If looking inside it fails, because it cannot be pickled, the argument is returned as it is.
         """
+        # `IMMUTABLE` includes plain classes and functions, so such an argument may still need `_swap_object`.
         if self._looks_inside_arguments and type(value) not in IMMUTABLE:
             return _with_replaced(value, functools.partial(self._swap_object, copy), self._snapshot.constants)
         return self._swap_object(copy, value)
@@ -142,6 +143,7 @@ def with_program_classes(constants: Constants, run: Callable[..., Any], *args: A
         value = run(*args)
     if type(value) is CoroutineType:
         return _await_with_program_classes(constants, value)
+    # `IMMUTABLE` includes plain classes, and the result may itself be a copied class.
     if type(value) in IMMUTABLE:
         return _original(value)
     return _with_replaced(value, _original, constants)
