@@ -27,6 +27,9 @@ A lane holds *tickets*, which record when tasks entered. There are three kinds; 
 `Lane.issue_ticket` chooses between plain and pooled. It adds a pooled task to the pool, but leaves it to the caller to add
 the ticket to the lane.
 
+An *asset* is a lock or a rate limit's permit. To *reserve* it is to keep it free for a task that still waits for something
+else; see `Head.reservable`.
+
 Each task may have its own lock or its own amount of a resource, so such a class may have thousands of lanes. Those
 classes are *indexed*: a `QueueIndex` keeps their heads sorted. It has a *table* for each search, and a search returns
 the first head of each *row* of that table. The index is updated when it is next searched. The keys are:
@@ -241,11 +244,7 @@ class ReadyQueue:
         return found
 
     def first_to_reserve(self, asset: Asset, workers: Iterable[WorkerState]) -> Iterator[Head]:
-        """Like `heads`, for the tasks that may reserve an asset, and that one of these workers could run.
-
-        Here an *asset* is a lock or a rate limit's permit. To *reserve* it is to keep it free for a task that still waits
-        for something else; see `Head.reservable`.
-        """
+        """Like `heads`, for the tasks that may reserve an asset, and that one of these workers could run."""
         self._update_index()
         if asset not in self._index:
             return iter(())
@@ -267,6 +266,8 @@ class ReadyQueue:
 
         It is the run's first task in the lane with the highest priority and, within that priority, the most retries.
         Scores and turns do not count.
+
+        `limits.handover` calls this when a call with `max_running=` waits for a queued call of its own function.
         """
         self._mark_stale(demand)
         lanes = self._lanes.get(demand, {})
@@ -332,7 +333,10 @@ class ReadyQueue:
                 lane.insert(tickets)
 
     def purge(self) -> None:
-        """Drop the tasks that are waiting for dependencies again."""
+        """Drop the tasks that are waiting for dependencies again.
+
+        `task_life` calls this when it reruns tasks that have ended, on which queued tasks depend.
+        """
         for demand, lanes in self._lanes.items():
             self._mark_stale(demand)
             for lane in lanes.values():

@@ -23,7 +23,7 @@ Low tasks enter with 250 points and urgent ones with 1000, and all gain 10 per s
 
 `assigning` calls `extend` once per log entry. It calls `choose` to pick among the heads of the lanes, unless there is only
 one and that needs no locks or resources. It then calls `begin`, once for the task or for its whole batch. A task that
-`limits.handover` starts goes through neither, and uses no turn.
+`limits.handover` starts bypasses `choose` and `begin`, and uses no turn.
 
 Runs from older logs lack `Rules.takes_turns`: their tasks age from their tickets, and their turns are not recorded.
 """
@@ -138,7 +138,11 @@ class Turns:
     # --- recording ------------------------------------------------------------------------------------------
 
     def begin(self, winner: Head, top: Head, attempt: AttemptId, now: float) -> None:
-        """Record that the result of `choose` has led to an attempt."""
+        """Record that the result of `choose` has led to an attempt.
+
+        For a task with locks, `top` may instead be a more urgent task whose reservation of a lock it overrides; see
+        `most_urgent_rival` in `limits.reservations`.
+        """
         # Forget that the winner was overtaken. This matters if its ticket stays in the queue, which happens when the
         # run order starts a task of the same run from another lane instead. The winner has had its turn even then, so
         # lower priorities may overtake it again.
@@ -167,7 +171,8 @@ class Turns:
                 turn.attempt = None
                 turn.served_until = now
                 continue
-            # An attempt that has lent its slot is waiting for other tasks, which may have its own priority.
+            # An attempt that waits for another run *lends* its slot to other tasks. Its turn does not advance meanwhile,
+            # because the tasks that it waits for may have its own priority.
             if turn.attempt not in live.worker.lent:
                 # Without the limit, one task that never ends would starve the others of its priority.
                 turn.served_until = min(now, turn.started + live.run.rules.turn_secs)
