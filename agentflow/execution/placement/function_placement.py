@@ -32,7 +32,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from agentflow.core.control.commands import CALLS, SubmitRun
+from agentflow.core.control.commands import CALLS, SubmitRun, TaskOptions
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
@@ -86,8 +86,12 @@ class Capture(NamedTuple):
     """None if there is nothing to copy, as for a function that a process can import."""
 
 
-class Needs(NamedTuple):
-    """What the calls of "auto" need besides their snapshot, to behave alike on threads and in processes."""
+@dataclass(frozen=True, eq=False)
+class Needs:
+    """What the calls of "auto" need besides their snapshot, to behave alike on threads and in processes.
+
+    Each submission and each retry has its own, so the pool records by identity which ones a process has checked.
+    """
 
     imports: Sequence[str] = ()
     """The modules that a process must be able to import."""
@@ -110,6 +114,8 @@ class FunctionPlacement:
     function: object
     """A key that is equal for the same code in any run. The pool keeps its measurements under it."""
     positions: Sequence[int]
+    options: TaskOptions
+    """Those of its first call. The others differ only in options that do not affect a placement."""
     asked: str | None
     """The `executor=` of the calls, or "auto" if they have none and any worker that may get them has that executor."""
     has_local_processes: bool
@@ -165,7 +171,7 @@ class FunctionPlacement:
         return self.runs_on is RunsOn.PROCESSES or self.ended_in_processes > self.ended_on_threads
 
     def settle(self, runs_on: RunsOn, why: str) -> None:
-        """Run all further calls on threads, or all in processes. They see the same variables as before."""
+        """Change where the further calls run. They see the same variables as before."""
         self.runs_on = runs_on
         self.why = why
 

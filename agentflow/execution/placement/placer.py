@@ -10,7 +10,7 @@ workflow that a task has returned. It takes four steps:
    decides later, from measurements.
 
 Invariant: whether the calls of `executor="auto"` see the program's variables or copies is settled here, before any runs.
-The exception is `renew`: if the function can no longer be pickled before a retry, the retried calls see the program's own.
+A retry is like a new submission: if the corrected function needs the program's own variables, the retried calls get those.
 
 In `TaskOptions`, `cap` is the user's `max_running=`. `share` lets several coroutines run on one event loop in one slot. It
 comes from `concurrency=`, or from `max_running=`, in which case it `is_implied`.
@@ -102,7 +102,7 @@ class Placer:
         table.placements = Placements(own, _by_position(own, len(table.calls)), self._cores, of_run)
 
     def renew(self, table: CallTable) -> None:
-        """Take new snapshots before tasks run again, because the user may have corrected a global or a helper."""
+        """Repeat steps 3 and 4 before tasks run again, because the user may have corrected a global or a helper."""
         if table.placements is None:
             return
         earlier_classes: dict[int, type] = {}
@@ -111,7 +111,11 @@ class Placer:
                 continue
             placement.drop_snapshot()
             capture = self._capture(placement, table, earlier_classes)
-            if capture is not None:
+            if capture is None:
+                continue
+            if placement.asked == "auto":
+                self._prepare_auto(placement, capture, table.settings.initializer, is_as_submitted=False)
+            else:
                 placement.set_snapshot(capture, is_as_submitted=False)
 
     def close(self) -> None:
@@ -142,6 +146,7 @@ class Placer:
             name=name,
             function=_function_key(table.calls[first]),
             positions=positions,
+            options=options,
             asked=asked,
             has_local_processes=any(map(stays_on_machine, copying_executors)),
             runs_on=RunsOn(asked),  # None gives BY_WORKER
@@ -156,11 +161,7 @@ class Placer:
         if capture is None:
             return placement
         if asked == "auto":
-            self._prepare_auto(placement, capture, table.settings.initializer, options)
-            # Workers with processes use threads only for the calls that must have the program's own variables.
-            has_only_processes = all(executor == "processes" for executor in worker_executors)
-            if has_only_processes and placement.variables is Variables.COPIED:
-                placement.settle(RunsOn.PROCESSES, "their workers have only processes")
+            self._prepare_auto(placement, capture, table.settings.initializer, is_as_submitted=True)
         else:
             # The calls see the variables as they were at submission only if all of them use the snapshot. A worker's
             # thread, or another machine, gets the variables as they are when its call starts.
@@ -234,7 +235,8 @@ class Placer:
         placement: FunctionPlacement,
         capture: Capture,
         initializer: Initializer | None,
-        options: TaskOptions,
+        *,
+        is_as_submitted: bool,
     ) -> None:
         """Give a placement of "auto" its snapshot, and settle it if no measurement could change where it runs.
 
@@ -244,14 +246,13 @@ class Placer:
             the initializer cannot be pickled          it uses a global lock             THREADS    SHARED
             the calls only write to a module's data    `mylib.seen.append(x)`            THREADS    SHARED
             coroutines on a shared loop; see below     `concurrency=10`, `initializer=`  THREADS    SHARED
+            the workers have only processes            `Cluster(executor="processes")`   PROCESSES  COPIED
             a thread cannot have its own copy          there is an `initializer=`        PROCESSES  COPIED
             processes would not help                   the machine has one core          THREADS    COPIED
             none of these                              `return x * rate`                 EITHER     COPIED
 
         The third case applies only if the coroutines also use a class with data, or anything of which a thread cannot have
         its own copy.
-
-        If all workers have the executor "processes", the caller then changes the last two cases to PROCESSES.
         """
         code = list(capture.contents.code.values())
         state = ClassAndModuleState(code)
@@ -262,23 +263,30 @@ class Placer:
             class_copies=bool(class_data),
         )
         placement.set_needs(needs)
-        placement.set_snapshot(capture, is_as_submitted=True)
+        placement.set_snapshot(capture, is_as_submitted=is_as_submitted)
 
         # This describes what only a process can have its own copy of, or is empty.
         uncopyable = (
             "the variables of the initializer" if initializer else state.uncopyable_for_threads(class_data)
         )
+        options = placement.options
         shares_event_loop = bool(options.share)
+        has_only_processes = all(executor == "processes" for executor in self._executors_for(options))
         if initializer and not is_picklable(initializer):
             placement.share_variables("the initializer cannot be sent to a process")
         elif written := state.write_only_module_variable():
             placement.share_variables(f"they write to `{written}` of an imported module")
         elif shares_event_loop and (uncopyable or class_data):
             placement.share_variables("they are coroutines on one event loop")
+        elif has_only_processes:
+            placement.settle(RunsOn.PROCESSES, "their workers have only processes")
         elif uncopyable:
             placement.settle(RunsOn.PROCESSES, f"threads cannot have their own copy of {uncopyable}")
         elif why := self._why_threads(code, options):
             placement.settle(RunsOn.THREADS, why)
+        elif placement.runs_on is RunsOn.PROCESSES:
+            # Only the code before this retry needed processes. The pool compares modules only for EITHER.
+            placement.settle(RunsOn.EITHER, Choice.UNMEASURED.value)
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
         """Return why processes would not help calls that use these functions and classes, or "" if they might."""

@@ -133,6 +133,38 @@ def test_calls_stay_on_threads_once_the_program_has_changed_a_module_that_they_r
     assert set(results(run)) == {(True, 2)}
 
 
+@pytest.mark.parametrize(
+    "failing",
+    [
+        "def rate(): raise ValueError",
+        "def rate(): raise ValueError(own_helpers.RATE)",
+        "import pickle\ndef rate(): raise ValueError(pickle.dumps(1))",
+    ],
+    ids=["reads_no_module", "reads_the_module", "needs_processes"],
+)
+def test_a_retry_stays_on_threads_if_it_reads_a_module_that_the_program_has_changed(
+    notebook, auto, helpers, tmp_path, failing
+):
+    notebook.run(f"import own_helpers\n{failing}\ndef read(_): return compute(), rate()")
+    run = auto.map(notebook.read, range(20)).wait(timeout=SOON)
+    assert set(run.frames.tasks().state) == {"FAILED"}
+    notebook.run("def rate(): return own_helpers.RATE")
+    helpers.RATE = 2
+    (tmp_path / "moved").unlink()
+    run.retry()
+    until(lambda: run.done or "in the module own_helpers" in str(run.explain()), interval=0.1)
+    (tmp_path / "moved").touch()
+    assert set(results(run)) == {(True, 2)}
+
+
+def test_a_retry_keeps_the_writes_of_a_corrected_helper_to_an_imported_module(notebook, auto, helpers):
+    notebook.run("import own_helpers\ndef save(n): raise ValueError\ndef work(n): compute(); save(n)")
+    run = auto.map(notebook.work, range(20)).wait(timeout=SOON)
+    notebook.run("def save(n): own_helpers.log.append(n)")
+    results(run.retry())
+    assert sorted(helpers.log) == list(range(20))
+
+
 def test_a_change_after_the_submission_keeps_a_result_from_the_cache_only_if_the_call_saw_it(
     notebook, helpers, gate, tmp_path
 ):

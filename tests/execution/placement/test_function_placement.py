@@ -2,6 +2,7 @@
 
 import pytest
 
+from agentflow.core.control.commands import TaskOptions
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.function_placement import FunctionPlacement, RunsOn, Variables
 
@@ -13,6 +14,7 @@ def placement():
         name="score",
         function="score",
         positions=range(100),
+        options=TaskOptions(),
         asked="auto",
         has_local_processes=True,
         runs_on=RunsOn.EITHER,
