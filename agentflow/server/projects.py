@@ -25,7 +25,7 @@ from agentflow.execution.processes.importer import IMPORTER, Source
 from agentflow.execution.processes.process_batch import forget_shipped
 from agentflow.execution.processes.run_code import RunCode, code_in, unpack_code
 from agentflow.execution.telemetry.stacks import Stack
-from agentflow.execution.worker.call_runner import TABLE_CACHE_SECS
+from agentflow.execution.worker.call_tables import TABLE_CACHE_SECS
 from agentflow.execution.worker.launcher import Activity
 from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.executors.variables import working_folder

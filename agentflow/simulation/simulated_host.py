@@ -20,7 +20,8 @@ from agentflow.errors import InvariantViolated
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.batch_run import BatchRun, time_limit_secs
-from agentflow.execution.worker.call_runner import CallRunner, HeldInputs
+from agentflow.execution.worker.call_arguments import HeldInputs
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.executors import perform
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.timeouts import CallTimedOut

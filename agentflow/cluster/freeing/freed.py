@@ -38,7 +38,7 @@ from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.unchanged import has_other_code
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.task_context.current_task import CurrentTask, enter
-from agentflow.execution.worker.call_runner import InputsLost
+from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result

@@ -34,7 +34,7 @@ from agentflow.execution.submission.compile import CallTable, split_workflow
 from agentflow.execution.task_context.task_seeds import TaskSeeds
 from agentflow.execution.worker.async_objects import uses_async_objects
 from agentflow.execution.worker.attempt import Attempt, BatchContext
-from agentflow.execution.worker.call_runner import InputsLost
+from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.failures import report_of
 from agentflow.execution.worker.lazy_arguments import copy_call
 from agentflow.executors.common_loop import on_common_loop

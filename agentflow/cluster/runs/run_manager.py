@@ -87,7 +87,7 @@ from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGl
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.telemetry.tracing import spans_here
-from agentflow.execution.worker.call_runner import InputsLost
+from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import level_here
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId

@@ -38,7 +38,7 @@ from agentflow.execution.processes.batch_reports import ReportReader, shifted
 from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, Stack
-from agentflow.execution.worker.call_runner import BatchLost
+from agentflow.execution.worker.completions import BatchLost
 from agentflow.execution.worker.open_orders import OpenOrders
 from agentflow.execution.worker.running_batch import WorkerServices
 from agentflow.execution.worker.work import Work

@@ -21,7 +21,7 @@ import msgspec
 
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
-from agentflow.execution.worker.call_runner import BatchLost, OrderReturned
+from agentflow.execution.worker.completions import BatchLost, OrderReturned
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
 from agentflow.executors.peak_memory import peak_meter

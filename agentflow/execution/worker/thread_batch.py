@@ -18,7 +18,8 @@ from agentflow.execution.telemetry.core_waits import CoreWaitClock
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker.batch_calls import batch_calls
 from agentflow.execution.worker.batch_run import BatchRun
-from agentflow.execution.worker.call_runner import CallRunner, HeldInputs
+from agentflow.execution.worker.call_arguments import HeldInputs
+from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.running_batch import WorkerServices
 from agentflow.execution.worker.work import Work
 from agentflow.executors.base import THREAD_TIME, BoundCall, CallOutcome, Done
