@@ -18,16 +18,12 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
-from agentflow.core.control.commands import (
-    TaskKind,
-)
+from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.errors import (
-    ObjectLost,
-)
+from agentflow.errors import ObjectLost
 from agentflow.execution.cache.values import CachedValue, Loader, is_evicted
 from agentflow.execution.engines.table_futures import checked_futures, with_values
 from agentflow.execution.submission.arguments import Wrapper

@@ -14,14 +14,10 @@ from collections.abc import Iterator
 from operator import itemgetter
 from typing import Any
 
-from agentflow.core.control.commands import (
-    TaskKind,
-)
+from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.map_items import is_stored, items_of
-from agentflow.errors import (
-    ObjectLost,
-)
+from agentflow.errors import ObjectLost
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_arguments import InputsLost, MakeMissing, inputs_lost
@@ -47,11 +43,11 @@ class Combiner:
         with reading_inputs(table.classes):
             match order.kind:
                 case TaskKind.EXPAND:
-                    return self._expand(order)
+                    return self._expand(order, table)
                 case TaskKind.GATHER:
                     return self._gather(order)
                 case TaskKind.JOIN:
-                    return self._join(order)
+                    return self._join(order, table)
                 case TaskKind.OPTIONAL_GATHER:
                     try:
                         return self._gather(order)
@@ -60,9 +56,8 @@ class Combiner:
         assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
         return None
 
-    def _expand(self, order: Order) -> Part:
+    def _expand(self, order: Order, table: CallTable) -> Part:
         """Return the items of the result that a dynamic map goes over."""
-        table = self._tables.get(order)
         call = table.calls[order.call]
         assert call is not None, "an expander has the call of its map"
         name = call.args[0].id
@@ -88,10 +83,9 @@ class Combiner:
         made_by = dict(order.inputs[1:])  # the first input is the list of the items
         return joined([self._part(order, task, made_by[task]) for task in sorted(made_by)], list)
 
-    def _join(self, order: Order) -> Part:
+    def _join(self, order: Order, table: CallTable) -> Part:
         """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
         made_by = dict(order.inputs)
-        table = self._tables.get(order)
 
         def value_of(name: TaskId) -> Part:
             position = table.position[name]

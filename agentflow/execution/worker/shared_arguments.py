@@ -10,14 +10,10 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
-from agentflow.core.control.commands import (
-    TaskKind,
-)
+from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call, Workflow
-from agentflow.errors import (
-    AgentflowError,
-)
+from agentflow.errors import AgentflowError
 from agentflow.execution.engines.dask_tasks import DaskCall
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_tables import CallTables
