@@ -6,7 +6,6 @@ A finding holds only text, so a verdict keeps no result alive. The text is maske
 from __future__ import annotations
 
 import enum
-import os
 import re
 from typing import Any, Final, NamedTuple
 
@@ -239,8 +238,7 @@ def _texts(mismatch: Mismatch) -> tuple[str, str, str]:
         return _hidden(first), _hidden(second), ""
     are_texts = type(first) is type(second) and type(first) in (str, bytes)
     if are_texts and max(len(first), len(second)) > EXCERPT_CHARS:
-        common = os.path.commonprefix([first, second])  # noqa: RUF071  # they are not paths
-        start = max(0, len(common) - EXCERPT_CHARS // 3)
+        start = max(0, _common_length(first, second) - EXCERPT_CHARS // 3)
         part = slice(start, start + EXCERPT_CHARS)
         excerpt = f"[{part.start}:{part.stop}]"
         if any(_may_have_secret(text, part) for text in (first, second)):
@@ -250,6 +248,14 @@ def _texts(mismatch: Mismatch) -> tuple[str, str, str]:
     if type(first) is not type(second) and texts[0] == texts[1]:
         return f"{texts[0]} ({type(first).__name__})", f"{texts[1]} ({type(second).__name__})", ""
     return *texts, ""
+
+
+def _common_length(first: str | bytes, second: str | bytes) -> int:
+    """Return the length of the prefix that two texts share."""
+    for index, (one, other) in enumerate(zip(first, second, strict=False)):
+        if one != other:
+            return index
+    return min(len(first), len(second))
 
 
 def _text(value: Any) -> str:
