@@ -368,7 +368,7 @@ def test_a_rare_random_outcome_is_never_a_violation(cluster):
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 @pytest.mark.filterwarnings("ignore::agentflow.errors.suspect_results.SuspectResults")
 def test_a_counter_never_passes_although_its_first_value_agrees(cluster, executor, size):
-    count = cell("import itertools\nids = itertools.count()\ndef count(_): return next(ids)")["count"]
+    count = cell("ids = iter(range(1000))\ndef count(_): return next(ids)")["count"]
     assert is_unknown(cluster.map(count, range(size), executor=executor).check(), "disagrees with itself")
 
 
