@@ -19,12 +19,13 @@ import threading
 import time
 import warnings
 import weakref
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 
 import cloudpickle
 import numpy as np
 import pandas as pd
 import process_state
+import psutil
 import pytest
 from local_dask import local_dask
 from local_ray import local_ray, ray_node
@@ -759,36 +760,51 @@ def two_threads():
         yield client
 
 
+@contextmanager
+def dask_worker_after(change, client):
+    """Yield the client, whose only worker has run the code `change`. It must be the same process at the end."""
+
+    def call(code):
+        exec(f"import sys; {code}", {})
+        return os.getpid()
+
+    save = "import agentflow; sys.saved = agentflow, agentflow.__version__"
+    restore = "sys.modules['agentflow'], sys.modules['agentflow'].__version__ = vars(sys).pop('saved')"
+    before = client.submit(call, f"{save}; {change}", pure=False).result()
+    try:
+        yield client
+    finally:
+        assert client.submit(call, restore, pure=False).result() == before
+
+
+@contextmanager
+def ray_workers_after(change, folder):
+    """Yield an executor whose workers have run the code `change`. One of them must be alive at the end.
+
+    Even with one CPU, Ray may have several workers, so a task cannot change them all. A runtime environment has its own.
+    """
+    (folder / "sitecustomize.py").write_text(
+        f"import os, sys; {change}; open(f'{folder}/{{os.getpid()}}.pid', 'w').close()"
+    )
+    yield RayExecutor(runtime_env={"env_vars": {"PYTHONPATH": str(folder)}})
+    assert any(psutil.pid_exists(int(path.stem)) for path in folder.glob("*.pid"))
+
+
 @pytest.mark.parametrize(
     ("change", "found"),
     [
         ("sys.modules['agentflow'] = None", "no agentflow"),
-        ("sys.modules['agentflow'] = types.SimpleNamespace(__version__='0.1')", "agentflow 0.1"),
+        ("import agentflow; agentflow.__version__ = '0.1'", "agentflow 0.1"),
     ],
 )
-def test_a_worker_without_this_version_says_how_to_install_it_and_lives_on(engine, cluster, change, found):
-    def directly(code):
-        def call():
-            exec(f"import sys, types; {code}", {})
-            return os.getpid()
-
-        ray = sys.modules.get("ray")
-        return (
-            ray.get(ray.remote(call).remote())
-            if engine == "ray"
-            else engine.submit(call, pure=False).result()
-        )
-
-    before = directly(f"import agentflow as saved; sys.saved = saved; {change}")
-    try:
-        with af.Cluster(masters=1, executor=engine) as fresh:
-            for argument in ([1], np.ones(20_000), np.random.default_rng().random(N)):
-                with pytest.raises(
-                    af.TaskFailed, match=f"{found}.*this program has {af.__version__}.*the same checkout"
-                ):
-                    fresh.submit(len, argument).result(timeout=SOON)
-    finally:
-        assert directly("sys.modules['agentflow'] = vars(sys).pop('saved')") == before
+def test_a_worker_without_this_version_says_how_to_install_it_and_lives_on(engine, tmp_path, change, found):
+    changed = ray_workers_after(change, tmp_path) if engine == "ray" else dask_worker_after(change, engine)
+    with changed as executor, af.Cluster(masters=1, executor=executor) as fresh:
+        for argument in ([1], np.ones(20_000), np.random.default_rng().random(N)):
+            with pytest.raises(
+                af.TaskFailed, match=f"{found}.*this program has {af.__version__}.*the same checkout"
+            ):
+                fresh.submit(len, argument).result(timeout=SOON)
 
 
 def test_dasks_scheduler_unpickles_nothing_of_agentflow(two_threads, monkeypatch):
