@@ -10,6 +10,7 @@ import tomllib
 from importlib.metadata import packages_distributions
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -51,6 +52,7 @@ def test_making_a_cluster_needs_none_of_the_heavy_packages():
     assert done.stdout.strip() == "[]"
 
 
+@pytest.mark.slow
 def test_a_map_on_processes_does_not_import_unused_features():
     code = (
         "import agentflow as af, sys\n"
@@ -82,6 +84,7 @@ def imported_by(node):
     return [node.module.partition(".")[0]] if isinstance(node, ast.ImportFrom) and not node.level else []
 
 
+@pytest.mark.slow
 def test_every_imported_package_is_a_dependency_or_in_an_extra():
     project = tomllib.loads((PACKAGE.parent / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = [
@@ -109,6 +112,7 @@ def test_every_imported_package_is_a_dependency_or_in_an_extra():
     assert undeclared == {"torch"}, "only this is used if it happens to be installed"
 
 
+@pytest.mark.slow
 def test_the_pure_layers_read_no_clock_and_open_nothing():
     found = []
     for path in PURE:
@@ -132,12 +136,14 @@ def test_only_introspection_knows_opcodes():
     assert folders == {PACKAGE / "introspection"}
 
 
+@pytest.mark.slow
 def test_every_module_says_what_it_is_for():
     sources = {path: path.read_text() for path in PACKAGE.rglob("*.py") if path.stat().st_size}
     silent = [path for path, source in sources.items() if not ast.get_docstring(ast.parse(source))]
     assert silent == [], "a module opens with what it is for"
 
 
+@pytest.mark.slow
 def test_the_layers_are_kept():
     done = subprocess.run(
         [str(Path(sys.executable).with_name("lint-imports"))],

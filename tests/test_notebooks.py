@@ -21,6 +21,7 @@ LESSONS = NOTEBOOKS[1:]
 """The first one, the quickstart, runs in a real JupyterLab: see `e2e/test_quickstart.py`."""
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 # jupyter_client warns that a kernel on loopback speaks TCP; that is where these kernels run.
 @pytest.mark.filterwarnings("ignore")
@@ -338,6 +339,7 @@ def check_answers_on_flights(notebook):
         assert words in text
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
 @pytest.mark.parametrize("where", ["executor='processes'", "home='census', linger_secs=20"])
 def test_the_last_job_of_the_quickstart_is_right_on_processes_and_at_a_home(where, tmp_path):
@@ -378,6 +380,7 @@ def test_the_notebook_on_flights_says_how_to_install_its_data(monkeypatch):
         exec(first.source, {})
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore")
 def test_a_saved_picture_of_a_simulation_shows_the_state_at_its_own_cell(tmp_path):
     sources = [

@@ -48,6 +48,7 @@ def voters(sim, term):
     return {each.source for each in replies if each.payload.term == term and not each.payload.reject}
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:masters=4 is even")
 def test_the_elections_go_as_the_text_says():
     book = Reader("01_elections")
@@ -167,6 +168,7 @@ COUNTEREXAMPLES = [
 """A sentence, the node that acts in each step of the counterexample above it, and the final leaders with their terms."""
 
 
+@pytest.mark.slow
 def test_the_text_on_rafts_rules_names_the_nodes_that_act(monkeypatch):
     book, found, explore = Reader("10_why_raft_has_this_rule"), [], Experiment.explore
 

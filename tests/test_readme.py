@@ -78,6 +78,8 @@ def broken_links(path):
             yield link
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "path",
     [path for path in PAGES if fenced("python", PAGES[path])],
@@ -188,6 +190,7 @@ def test_the_things_to_get_help_on_have_help():
             assert len(attrgetter(path)(af).__doc__) > 100, name
 
 
+@pytest.mark.slow
 def test_commands_and_their_options_are_those_of_the_program():
     pages = [README, *MANUAL.values()]
     lines = [line for text in pages for line in [*"".join(fenced("sh", text)).splitlines(), *spans(text)]]

@@ -57,7 +57,7 @@ def test_a_cluster_shows_its_parameters_with_defaults_and_all_are_explained():
         assert re.search(rf"^(\w+, )*{name}(, \w+)* : ", inspect.getdoc(af.Cluster), re.MULTILINE), name
 
 
-@pytest.mark.parametrize("jedi", [False, True])
+@pytest.mark.parametrize("jedi", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_ipython_completes_the_keywords_of_a_cluster_and_no_internal_name(jedi, things):
     completer = pytest.importorskip("IPython.core.completer")
     names = {"af": af, "sim": things["Simulation"], "run": things["Run"]}
@@ -77,6 +77,7 @@ def test_ipython_completes_the_keywords_of_a_cluster_and_no_internal_name(jedi, 
         assert {"gantt", "graph"} <= offered("run.plot.")
 
 
+@pytest.mark.slow
 def test_shift_tab_shows_a_summary_above_a_long_signature_of_ours_only():
     if not hasattr(pytest.importorskip("IPython.core.oinspect"), "InspectorHookData"):
         pytest.skip("IPython has this hook from version 8.22")
@@ -138,6 +139,8 @@ assert_type(run.result(flow.map(f, [1])[0]), str)
 """
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_type_checkers_know_what_a_cluster_takes_and_is_and_what_its_runs_return(tmp_path):
     pytest.importorskip("mypy")
     program = tmp_path / "program.py"

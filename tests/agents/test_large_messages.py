@@ -23,7 +23,7 @@ def agents_of(**options):
         cluster.shutdown()
 
 
-@pytest.mark.parametrize("is_home", [False, True])
+@pytest.mark.parametrize("is_home", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_handled_messages_leave_the_trace_but_not_before_the_audit_has_them(is_home, tmp_path, monkeypatch):
     monkeypatch.setattr(trace, "MIN_BYTES", MIB)
     monkeypatch.setattr(trace, "BYTES_PER_RECORD", 0)
@@ -44,6 +44,7 @@ def test_handled_messages_leave_the_trace_but_not_before_the_audit_has_them(is_h
         assert database.execute("SELECT count(DISTINCT id) FROM agent_audit").fetchone() == (300,)
 
 
+@pytest.mark.slow
 def test_every_way_to_send_refuses_a_message_over_the_limit_at_a_home(tmp_path):
     large = bytes(33 * MIB)
     with agents_of(workers=1, home=tmp_path) as (cluster, a, b):

@@ -67,6 +67,7 @@ WORDS = st.sampled_from(["a", "b", "ab", "*", ">", "a*", "*a", ">b", "**", ">>",
 TEXTS = st.lists(WORDS, min_size=1, max_size=4).map(".".join).filter(bool)
 
 
+@pytest.mark.slow
 @settings(max_examples=ACCEPTED, deadline=None)
 @given(st.lists(TEXTS, min_size=1, max_size=8), st.lists(TEXTS, min_size=1, max_size=8))
 def test_a_subscription_gets_from_nats_server_what_it_gets_from_us(wire, patterns, subjects):

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from message_mutants import MUTANTS
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = Path(__file__).resolve().parents[1] / "faults" / "messages.py"
 
 
@@ -15,6 +17,7 @@ def prove(*arguments, timeout=800):
     return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
 
 
+@pytest.mark.smoke
 def test_the_contract_holds_under_faults():
     done = prove("--seeds", 5)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -25,7 +28,6 @@ def test_the_contract_holds_under_faults():
     "mutant",
     [pytest.param(each, marks=[pytest.mark.long] if i % 4 else []) for i, each in enumerate(sorted(MUTANTS))],
 )
-@pytest.mark.plants_faults
 def test_a_mistake_is_found(mutant):
     done = prove("--seeds", 6, "--until-caught", "--mutant", mutant)
     assert done.returncode == 0, done.stdout + done.stderr

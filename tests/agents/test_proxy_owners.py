@@ -75,6 +75,7 @@ def test_a_suspended_owner_counts_as_gone_until_it_continues(owner, monkeypatch)
     assert store.get("x", timeout=SOON) is None
 
 
+@pytest.mark.slow
 def test_a_task_at_a_home_gets_peer_down_when_its_program_leaves_and_the_home_holds_no_token(tmp_path):
     try:
         with af.Cluster(masters=1, workers=1, home=tmp_path) as cluster:
@@ -147,6 +148,7 @@ def test_a_reference_works_again_after_a_cleaner_removed_the_listeners_files(ref
     assert not folder.stat().st_mode & 0o077
 
 
+@pytest.mark.slow
 def test_a_new_process_has_agents_initializer_and_live_output_after_the_temporary_folder_was_removed(
     tmp_path, monkeypatch
 ):
@@ -216,7 +218,7 @@ def test_an_initializer_passes_an_agent_on_and_its_tasks_are_not_reused(executor
                 assert run.result(timeout=SOON) == n
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_no_call_that_uses_a_handle_is_cached(executor, tmp_path):
     with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path) as cluster:
         agent, store = cluster.agent("a"), cluster.client("store")

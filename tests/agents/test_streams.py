@@ -223,6 +223,7 @@ def test_on_a_bad_network_parts_are_missing_only_at_the_end_and_that_is_an_error
     assert ends == {"all", "too late"} if "loss" in faults else {"all"}
 
 
+@pytest.mark.slow
 def test_a_simulation_with_a_stream_is_one_history_and_comes_out_as_python(sim):
     a, b = sim.agent("a"), sim.agent("b")
     b.on("task_request")(give)

@@ -87,6 +87,7 @@ def a(cluster):
         yield agent
 
 
+@pytest.mark.slow
 def test_agents_of_two_programs_talk(cluster, a):
     with other(cluster) as process:
         assert a.request("b", "ask back", timeout_ms=60_000).result(60) == "a, and b is answered"
@@ -101,6 +102,7 @@ def test_agents_of_two_programs_talk(cluster, a):
         )
 
 
+@pytest.mark.slow
 def test_each_program_shows_what_was_said_in_both(cluster, a):
     with other(cluster):
         a.request("b", "ask back", timeout_ms=60_000).result(60)
@@ -113,6 +115,7 @@ def test_each_program_shows_what_was_said_in_both(cluster, a):
         assert {"a", "b"} <= set(audit["agent"])
 
 
+@pytest.mark.slow
 def test_who_asked_a_program_that_is_killed_hears_it_at_once(cluster, a):
     began = a.on("task_request")
     asked = []
@@ -139,6 +142,7 @@ def test_who_asked_a_program_that_is_killed_hears_it_at_once(cluster, a):
             assert a.request("b").result(60) == "here"
 
 
+@pytest.mark.slow
 def test_a_program_that_is_stopped_holds_up_nobody(cluster, a):
     with other(cluster) as process:
         process.send_signal(signal.SIGSTOP)
@@ -152,6 +156,7 @@ def test_a_program_that_is_stopped_holds_up_nobody(cluster, a):
         assert a.request("b", "heard", timeout_ms=30_000).result(60) == []
 
 
+@pytest.mark.slow
 def test_the_table_of_mailboxes_has_the_agents_of_all_programs(cluster, a):
     with other(cluster):
         a.request("b", "heard", timeout_ms=60_000).result(60)

@@ -147,7 +147,7 @@ def test_tasks_behind_a_batch_that_is_held_back_wait_for_the_same_reason(sim):
 
 
 @pytest.mark.usefixtures("moves_to_processes")
-@pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.parametrize("executor", [pytest.param("processes", marks=pytest.mark.slow), "auto"])
 def test_a_starting_pool_is_not_a_busy_core_while_another_call_runs(executor, gate, monkeypatch):
     is_asked, is_up, await_ready = threading.Event(), threading.Event(), WorkerProcess.await_ready
 
@@ -171,6 +171,7 @@ def test_a_starting_pool_is_not_a_busy_core_while_another_call_runs(executor, ga
         assert backend_of(cluster).telemetry().held().get(run.id) != "starting"
 
 
+@pytest.mark.slow
 def test_no_task_waited_for_a_core_while_no_call_ran():
     with af.Cluster(masters=1, workers=1, max_tasks=16) as cluster:
         run = cluster.map(abs, range(8), executor="processes").wait(SOON)

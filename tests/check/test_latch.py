@@ -50,7 +50,8 @@ def test_simulations_and_rounds_follow_the_definition(stays):
 
 
 @pytest.mark.parametrize(
-    ("script", "stays"), [("FTFF", False), ("FTFF", True), ("TTFF", False), ("TFFT", True)]
+    ("script", "stays"),
+    [pytest.param("FTFF", False, marks=pytest.mark.slow), ("FTFF", True), ("TTFF", False), ("TFFT", True)],
 )
 def test_explore_follows_the_definition(script, stays):
     found = af.explore({"a": Timed}, properties=[scripted(script, within=5, stays=stays)], seconds=0.5)

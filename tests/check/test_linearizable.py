@@ -124,18 +124,21 @@ STRINGS = ["get", "get", "append", "append", "put"]
 EVERYTHING = ["get", "put", "append", "cas"]
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(operations(REGISTER), executions(REGISTER), executions(REGISTER)))
 def test_registers_agree_with_every_permutation(history):
     agrees(history, Register())
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(operations(STRINGS), executions(STRINGS), executions(STRINGS)))
 def test_strings_that_grow_agree_with_every_permutation(history):
     agrees(history, KeyValue())
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.one_of(operations(EVERYTHING), executions(EVERYTHING), executions(EVERYTHING)))
 @example([Operation(0, "append", "", None, 0, 1), Operation(1, "get", None, "", 2, 3)])

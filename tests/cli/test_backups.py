@@ -16,7 +16,7 @@ from typer.testing import CliRunner
 import agentflow as af
 from agentflow.cli.commands import app
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 PAGE = Path(af.__file__).parent.parent / "notebooks" / "guide" / "backups.md"
 BACK_UP_HOME, BACK_UP_MACHINES, RESTORE_HOME, RESTORE_MACHINES, RECOVER_MASTER, RECOVER_HOME = re.findall(
@@ -63,6 +63,7 @@ def homes(tmp_path, monkeypatch):
         follow(f"agentflow stop {each.parent.name}")
 
 
+@pytest.mark.smoke
 @pytest.mark.usefixtures("homes")
 def test_a_restored_home_has_its_values_and_finishes_open_runs_and_repeats_no_number(tmp_path):
     with af.Cluster(masters=1, workers=1, home="etl") as cluster:

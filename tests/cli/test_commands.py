@@ -64,6 +64,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_the_demo_as_json_is_one_object_with_what_was_promised(installed, tmp_path):
     done = subprocess.run(
         [installed, "-c", A_THIRD_OF_THE_DEMO],
@@ -98,6 +99,7 @@ def test_the_demo_as_json_is_one_object_with_what_was_promised(installed, tmp_pa
     assert len(found["killed"]) == 2
 
 
+@pytest.mark.slow
 def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     few(monkeypatch)
     assert demo(faults=True, seed=1, masters=3, workers=4, as_json=False) == 0
@@ -113,6 +115,7 @@ def test_the_demo_on_a_screen_tells_what_happens(monkeypatch, capsys):
     assert "What the standard library imports most" in shown
 
 
+@pytest.mark.slow
 def test_without_faults_nobody_is_killed(monkeypatch, capsys):
     sources = few(monkeypatch)
     assert demo(faults=False, seed=0, masters=3, workers=4, as_json=True) == 0
@@ -121,6 +124,7 @@ def test_without_faults_nobody_is_killed(monkeypatch, capsys):
     assert found["attempts"] == found["tasks"] > len(sources)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("masters", "workers"), [(1, 4), (1, 1), (3, 1)])
 def test_who_cannot_be_spared_is_not_killed(monkeypatch, capsys, masters, workers):
     few(monkeypatch)
@@ -131,6 +135,7 @@ def test_who_cannot_be_spared_is_not_killed(monkeypatch, capsys, masters, worker
     assert found["equal_to_serial"] is True
 
 
+@pytest.mark.slow
 def test_a_result_that_differs_from_the_serial_one_fails_the_command(monkeypatch, capsys):
     few(monkeypatch)
     serially = stdlib.serially
@@ -212,6 +217,7 @@ def test_words_that_mean_nothing_end_with_two(words):
     assert "Usage" in done.stderr
 
 
+@pytest.mark.slow
 def test_the_demo_writes_a_report_that_needs_no_network(monkeypatch, tmp_path, capsys):
     few(monkeypatch)
     target = tmp_path / "demo.html"

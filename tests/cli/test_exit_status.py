@@ -28,7 +28,7 @@ def shell(words, rest, **environment):
     )
 
 
-@pytest.mark.parametrize("words", [["--help"], FUZZ])
+@pytest.mark.parametrize("words", [["--help"], pytest.param(FUZZ, marks=pytest.mark.slow)])
 def test_a_reader_who_leaves_is_no_error_to_be_told(words):
     reader, writer = os.pipe()
     os.close(reader)  # beforehand, or all of the output might fit into the pipe first
@@ -44,7 +44,7 @@ def test_a_reader_who_leaves_is_no_error_to_be_told(words):
     assert done.stderr == ""
 
 
-@pytest.mark.parametrize("words", [["--version"], FUZZ])
+@pytest.mark.parametrize("words", [["--version"], pytest.param(FUZZ, marks=pytest.mark.slow)])
 def test_a_full_disk_is_one_line(words, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     if not os.path.exists("/dev/full"):
@@ -60,6 +60,7 @@ def test_an_error_of_the_system_names_the_file_and_the_reason(capsys):
     assert capsys.readouterr().err == "PermissionError: /etl/certs: Permission denied\n"
 
 
+@pytest.mark.slow
 def test_a_command_in_the_background_stays_deaf_and_no_closed_connection_ends_it():
     program = """if True:
         import signal, sys
@@ -77,10 +78,12 @@ def test_a_command_in_the_background_stays_deaf_and_no_closed_connection_ends_it
     assert ignoring.stdout.split() == [str(signal.SIG_IGN.value)] * 2 or ignoring.stdout.count("SIG_IGN") == 2
 
 
+@pytest.mark.slow
 def test_nobody_needs_to_listen():
     assert shell(FUZZ, ">&-").returncode == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("encoding", ["ascii", "cp1252"])
 def test_what_a_file_cannot_hold_is_replaced_and_the_rest_is_told(encoding):
     done = shell([*FUZZ[:-2], "--processes", "1"], "", PYTHONIOENCODING=encoding)
@@ -88,6 +91,7 @@ def test_what_a_file_cannot_hold_is_replaced_and_the_rest_is_told(encoding):
     assert "violations: 0" in done.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not hasattr(os, "killpg"), reason="a terminal's interrupt is another thing here")
 @pytest.mark.parametrize("moment", ["at work", "with its processes", "in the midst of them"])
 @pytest.mark.usefixtures("interruptible")
@@ -115,6 +119,7 @@ def test_an_interrupt_ends_with_130_at_any_moment_and_leaves_nobody_behind(momen
     assert not psutil.wait_procs(children, timeout=60)[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [

@@ -32,6 +32,8 @@ def fuzz(seeds="0:4", settings=None, **options):
     return ended.value.exit_code
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize(
     "first", [0, *(pytest.param(each * SEEDS, marks=pytest.mark.long) for each in range(1, 20))]
 )
@@ -54,6 +56,7 @@ def test_the_table_says_what_happened(capsys):
         assert words in text
 
 
+@pytest.mark.slow
 def test_a_broken_promise_ends_with_its_line(capsys, monkeypatch):
     monkeypatch.setattr(RaftLog, "is_up_to_date", lambda log, index, term: True)
     settings = Fuzz(3, 15.0, "partition,crash")
@@ -105,6 +108,7 @@ def test_ranges_of_seeds_are_read():
             seed_range(wrong)
 
 
+@pytest.mark.slow
 def test_a_fuzz_that_is_killed_leaves_no_process_behind():
     program = [sys.executable, "-m", "agentflow", "fuzz", "--seeds", "0:100000", "--processes", "2"]
     fuzz = subprocess.Popen(program, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)

@@ -59,6 +59,8 @@ def fit(parts):
     return [os.getpid(), *parts]
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_tasks_of_a_group_run_on_dask_with_values_in_a_bucket(
     dask, bucket, machines_at, tmp_path, monkeypatch
 ):

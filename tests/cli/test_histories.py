@@ -9,7 +9,7 @@ from polling import SOON
 import agentflow as af
 from agentflow.cluster.cluster import reach
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
@@ -93,6 +93,7 @@ def test_workers_and_clients_do_not_outlive_their_history(machines_with, fate):
             assert [new.submit(str.upper, "new").result(timeout=SOON) for _ in lost] == ["NEW"] * 3
 
 
+@pytest.mark.smoke
 def test_a_worker_with_another_place_for_values_is_refused_by_name(machines_with):
     machines = machines_with("m1")
     start(machines, "m1", "w1")

@@ -20,6 +20,8 @@ from agentflow.remote.homes import home_site, node_lock
 from agentflow.remote.homes.home import Home, NodeFile
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, capsys):
     home = str(tmp_path / "etl")
     with af.Cluster(masters=1, workers=1, home=home) as cluster:
@@ -49,6 +51,7 @@ def test_commands_show_and_end_a_cluster_at_a_home_and_never_start_it(tmp_path, 
     assert run_stop(home, None) == 0
 
 
+@pytest.mark.slow
 def test_commands_start_no_master_that_is_down(tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(home_site, "OBSERVE_SECS", 0.1)
     home = str(tmp_path / "etl")

@@ -87,6 +87,7 @@ def test_a_folder_that_cannot_be_written_is_a_line_and_no_server():
     assert done.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_the_server_trusts_the_quickstart_renders_the_manual_and_takes_jupyterlabs_options(
     installed, program, tmp_path
 ):

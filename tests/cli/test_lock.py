@@ -64,6 +64,8 @@ def job(url):
     assert psutil.wait_procs([started], 60)[1] == [], "nothing is left at work"
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_command_runs_only_if_no_other_has_the_lock_and_its_status_is_passed_on(url, locks):
     with BlockingLock(locks, "etl"):
         status, said, complaint = end(begin(url, "run", "etl", "--", "echo", "twice"))
@@ -89,6 +91,7 @@ def test_a_command_does_not_outlive_the_process_that_holds_its_lock(job):
     assert psutil.wait_procs([started], 60)[1] == []
 
 
+@pytest.mark.slow
 def test_a_command_that_loses_its_lock_is_ended(job, url):
     holder, _ = job
     listed = json.loads(end(begin(url, "list", "--json"))[1])

@@ -32,6 +32,8 @@ def latest_setup():
     return json.loads(Path("store/latest/results.json").read_text())["setup"]
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_challenges_line_runs_and_leaves_logs_history_and_report():
     done = maelstrom(
         "-w unique-ids --time-limit 0.5 --rate 200 --node-count 2 --concurrency 2n --availability total "
@@ -49,6 +51,7 @@ def test_a_challenges_line_runs_and_leaves_logs_history_and_report():
         assert text in done.stderr
 
 
+@pytest.mark.slow
 def test_the_defaults_are_maelstroms_and_a_failed_run_is_the_last():
     assert maelstrom("--test-count 3", "die-at-init").exit_code == 255
     assert len(list(Path("store/lin-kv").glob("2*"))) == 1

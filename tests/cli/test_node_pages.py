@@ -11,7 +11,7 @@ import urllib.request
 import pytest
 from polling import SOON
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def get(url):
@@ -56,6 +56,7 @@ def pages_of(machines, name):
     return line.split()[-1].removesuffix("/metrics")
 
 
+@pytest.mark.smoke
 def test_a_master_is_live_without_a_majority_and_ready_with_a_leader(machines):
     machines.master("m1", "--metrics", "0")
     pages = pages_of(machines, "m1")
@@ -73,6 +74,7 @@ def test_a_master_is_live_without_a_majority_and_ready_with_a_leader(machines):
     assert get(f"{pages}/live") == (200, "m1 is live\n")
 
 
+@pytest.mark.smoke
 def test_a_worker_tells_of_the_locks_of_its_tasks(machines_at, tmp_path):
     machines = machines_at(tmp_path, "m1")
     machines.certify(nodes="m1,w1")

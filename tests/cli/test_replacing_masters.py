@@ -9,7 +9,7 @@ from polling import SOON, until
 import agentflow as af
 from agentflow.remote.mirrors import Mirrors
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 @pytest.fixture
@@ -61,6 +61,7 @@ def test_clients_and_workers_that_know_one_master_follow_the_cluster_to_others(m
     assert [machines.await_end(name) for name in ("m2", "m3", "w1")] == [0, 0, 0]
 
 
+@pytest.mark.smoke
 def test_a_master_joins_that_is_told_nothing_of_the_founder(machines):
     start(machines, "m1")
     admit_as_leader(machines, "m2")

@@ -100,6 +100,7 @@ def test_a_connected_client_cannot_give_a_task_its_store_client(machines):
         cluster.submit(cluster.client("store").get, "x")
 
 
+@pytest.mark.slow
 def test_a_connected_client_finds_results_in_its_cache(machines, tmp_path):
     flow = af.Workflow("cached")
     flow.add(sum, flow.map(abs, flow.add(list, range(-2, 2))))
@@ -121,6 +122,7 @@ def test_a_cell_that_connects_can_be_run_again_while_a_run_is_open(machines):
             assert other.attach(run.id).cancel() == 1
 
 
+@pytest.mark.slow
 def test_a_worker_imports_from_the_folder_in_which_it_was_started(machines, tmp_path, monkeypatch):
     (tmp_path / "prices.py").write_text("RATE = 3\n")
     monkeypatch.chdir(tmp_path)
@@ -134,6 +136,7 @@ def test_a_worker_imports_from_the_folder_in_which_it_was_started(machines, tmp_
     assert machines.await_end("w9") == 0
 
 
+@pytest.mark.slow
 def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
     machines.worker("w2", "--group", "spare")
     machines.await_words("w2")
@@ -158,6 +161,7 @@ def test_a_dead_worker_is_replaced_by_one_that_joins(machines):
         assert machines.await_end("w2") == 0
 
 
+@pytest.mark.slow
 def test_a_dead_leader_is_followed_by_another_and_comes_back(machines):
     with machines.connect() as cluster:
         before = cluster.leader
@@ -199,6 +203,7 @@ with af.connect(sys.argv[1], tls=sys.argv[2], timeout=60) as cluster:
 """
 
 
+@pytest.mark.slow
 def test_agents_of_two_machines_talk_through_the_masters(machines):
     machines.certify(clients="you")
     command = [sys.executable, "-c", ANSWERS, machines.addresses, str(machines.certs / "you")]
@@ -245,6 +250,7 @@ def fourth(machines, machines_at, tmp_path):
         more.end(name, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_a_master_is_admitted_and_leaves_again(machines, fourth):
     # Addresses that only this client uses are like ports that are forwarded to it.
     places = [place.replace("127.0.0.", "127.") for place in fourth.places.values()]
@@ -264,6 +270,7 @@ def test_a_master_is_admitted_and_leaves_again(machines, fourth):
         assert fourth.await_end("m4") == 0
 
 
+@pytest.mark.slow
 def test_a_master_that_was_removed_after_its_end_is_not_missed(machines, fourth):
     with af.connect(fourth.places.values(), tls=machines.certs / "me", timeout=SOON) as cluster:
         cluster.add_master(timeout=SOON)
@@ -300,6 +307,7 @@ def test_a_client_that_cannot_connect_is_told_why(machines, machines_at, tmp_pat
         af.connect(place, tls=stranger.certs / "me")
 
 
+@pytest.mark.slow
 def test_a_node_that_cannot_take_part_ends_with_a_line_that_says_why(machines, tmp_path):
     peers = f"m1={machines.places['m1']}"
 
@@ -346,6 +354,7 @@ def test_the_panel_of_a_client_without_agents_shows_those_of_another(machines):
         until(lambda: b"a draft" in view.fixed)
 
 
+@pytest.mark.slow
 def test_a_command_opens_the_cluster_to_browsers_until_it_is_interrupted(machines, interruptible):
     options = ["--tls", str(machines.certs / "me"), "--listen", "0", "--no-browser"]
     command = [sys.executable, "-m", "agentflow", "watch", machines.addresses, *options]
@@ -362,6 +371,7 @@ def test_a_command_opens_the_cluster_to_browsers_until_it_is_interrupted(machine
         assert cluster.leader is not None
 
 
+@pytest.mark.slow
 def test_a_command_serves_the_metrics_until_it_is_interrupted(machines, interruptible):
     options = ["--tls", str(machines.certs / "me"), "--listen", "0"]
     command = [sys.executable, "-m", "agentflow", "metrics", machines.addresses, *options]
@@ -373,6 +383,7 @@ def test_a_command_serves_the_metrics_until_it_is_interrupted(machines, interrup
         assert serving.wait(SOON) == 130
 
 
+@pytest.mark.slow
 def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr(connected_site, "ELECTION_SECS", 0.1)
     alone, tls = machines_at(tmp_path, *MASTERS), tmp_path / "certs" / "me"
@@ -394,6 +405,7 @@ def test_a_cluster_without_a_majority_is_shown_and_ended(machines_at, tmp_path, 
             alone.end(name, signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_a_command_ends_the_cluster(machines, capsys):
     """The last test: there is no cluster after it."""
     assert run_stop(machines.places["m2"], machines.certs / "me") == 0

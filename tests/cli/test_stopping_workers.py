@@ -16,7 +16,10 @@ import agentflow as af
 from agentflow.cli.stop import run_stop
 from agentflow.remote.homes.node_lock import holder
 
-pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows has no signals to a process tree")
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform == "win32", reason="Windows has no signals to a process tree"),
+]
 
 
 def long_task(folder):
@@ -93,6 +96,7 @@ def test_a_task_without_retries_outlasts_three_stops_of_its_worker(machines, tmp
         assert machines.end("w1") == 0
 
 
+@pytest.mark.smoke
 def test_a_task_outlasts_three_stops_of_its_home(tmp_path):
     home = tmp_path / "etl"
     try:

@@ -5,6 +5,7 @@ import subprocess
 import sys
 from contextlib import closing
 
+import pytest
 from polling import SOON, until
 
 NEXT_RELEASE = """
@@ -31,6 +32,8 @@ def raft_state_of(path):
         return [disk.execute(query).fetchall() for query in queries]
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_newer_master_that_its_peers_refuse_can_go_back(machines_at, tmp_path):
     machines = machines_at(tmp_path, "m1", "m2")
     machines.certify(nodes="m1,m2", clients="me")

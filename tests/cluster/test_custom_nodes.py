@@ -217,6 +217,7 @@ def test_masters_are_not_nodes_of_ones_own(live):
         live.node("master-1")
 
 
+@pytest.mark.slow
 def test_a_cluster_of_processes_refuses_them_with_the_reason(at_home, tmp_path):
     with pytest.raises(af.Refused, match="'a' cannot be added: classes with callbacks run in the process"):
         at_home.add_node("a", Counter)

@@ -9,11 +9,13 @@ import numpy as np
 import pandas as pd
 import pytest
 from polling import SOON, until
+from slow_cases import with_slow
 
 import agentflow as af
 
 LENGTH = 1 << 18
 KINDS = ["threads", "processes", "home"]
+on_each_kind = pytest.mark.parametrize("kind", with_slow(KINDS, "processes", "home"))
 
 
 @contextlib.contextmanager
@@ -131,7 +133,7 @@ def test_the_tasks_behind_a_slow_one_in_its_batch_run_elsewhere(cluster, gate):
     assert run.result(timeout=SOON) == [True if i == 100 else i for i in range(300)]
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@on_each_kind
 def test_maps_over_a_late_map_of_large_values_stream(kind, tmp_path_factory):
     flow = af.Workflow("late")
     arrays = flow.map(make, flow.add(range, 40), id="arrays")
@@ -152,7 +154,8 @@ def meet_at_20(array, folder, passed):
     return increment(array)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.slow
+@on_each_kind
 def test_a_kill_in_the_middle_of_a_batch_changes_no_result(kind, tmp_path_factory, gate, tmp_path):
     flow = af.Workflow("killed")
     ends = [
@@ -172,6 +175,7 @@ def test_a_kill_in_the_middle_of_a_batch_changes_no_result(kind, tmp_path_factor
         assert not cluster.check().is_violated
 
 
+@pytest.mark.slow
 def test_a_task_that_ends_its_process_fails_alone_and_not_with_its_batch():
     def exit_at(item, fatal):  # local, so that the processes need not import this module
         return os._exit(3) if item == fatal else item

@@ -62,6 +62,7 @@ def results(run):
     return {task: value for task, value in run.results(timeout=SOON).items() if task in EXPECTED}
 
 
+@pytest.mark.slow
 def test_processes_run_every_kind_of_task(processes):
     assert results(processes.submit(mixed())) == EXPECTED
     pids = set(processes.map(pid_of, range(4)).result(timeout=SOON))
@@ -69,6 +70,7 @@ def test_processes_run_every_kind_of_task(processes):
     assert processes.map(pow, [2, 3], [3, 2]).result(timeout=SOON) == [8, 9]
 
 
+@pytest.mark.slow
 def test_what_a_process_raises_and_prints_comes_home(processes):
     run = processes.submit(fail, "far away")
     with pytest.raises(af.TaskFailed, match="ValueError: far away") as caught:
@@ -85,7 +87,7 @@ def who_am_i():
     return task.task, task.run, task.number, task.worker
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes", "pool"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow), "pool"])
 def test_a_task_knows_itself_wherever_it_runs(executor):
     with concurrent.futures.ThreadPoolExecutor(1) as pool:
         chosen = pool if executor == "pool" else executor
@@ -105,6 +107,7 @@ def test_a_progress_bar_is_kept_as_a_terminal_shows_it():
         assert run.frames.attempts().stdout.item() == "100%\ndone\n"
 
 
+@pytest.mark.slow
 def test_what_cannot_travel_is_named(processes):
     run = processes.submit(square, threading.Lock())
     with pytest.raises(af.TaskFailed, match=r"Unpicklable.*argument 1 of square\(\)"):
@@ -114,6 +117,7 @@ def test_what_cannot_travel_is_named(processes):
         run.result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_a_process_past_its_timeout_is_killed(processes):
     run = processes.submit(hold, timeout=1.0)
     with pytest.raises(af.TaskFailed, match="timeout"):
@@ -122,6 +126,7 @@ def test_a_process_past_its_timeout_is_killed(processes):
     assert "Abandoned" not in processes.diagnose(), "nothing goes on running"
 
 
+@pytest.mark.slow
 def test_a_process_that_dies_fails_its_own_task_alone(processes):
     flow = af.Workflow("death")
     flow.add(die, id="dies")
@@ -203,6 +208,7 @@ def test_threads_are_named_after_their_worker(live):
     assert {name.split("/")[0] for name in names} == {"worker-1"}
 
 
+@pytest.mark.slow
 def test_a_killed_workers_processes_end_with_it(processes):
     [pid] = processes.map(pid_of, [1]).result(timeout=SOON)
     run = processes.submit(hold)

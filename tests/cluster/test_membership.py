@@ -102,7 +102,7 @@ def test_a_group_of_something_else_is_refused(workers):
         af.Cluster(masters=1, workers=workers)
 
 
-@pytest.mark.parametrize("kind", ["kernel", "home"])
+@pytest.mark.parametrize("kind", ["kernel", pytest.param("home", marks=pytest.mark.slow)])
 def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, gate):
     home = {} if kind == "kernel" else {"home": tmp_path / "home"}
     with af.Cluster(masters=1, workers=0, **home) as cluster:
@@ -121,7 +121,7 @@ def test_workers_come_when_work_waits_and_go_when_there_is_none(kind, tmp_path, 
         cluster.shutdown()
 
 
-@pytest.fixture(params=["kernel", "home"])
+@pytest.fixture(params=["kernel", pytest.param("home", marks=pytest.mark.slow)])
 def pair(request, tmp_path):
     """A cluster with two registered workers."""
     home = {"home": tmp_path / "home"} if request.param == "home" else {}

@@ -35,7 +35,7 @@ def url(request, tmp_path):
     return "memory://results" if request.param == "memory" else tmp_path.as_uri()
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_every_kind_of_task_takes_and_gives_values_in_files(url, tmp_path, executor):
     with af.Cluster(masters=1, workers=1, executor=executor, objects=url) as cluster:
         run = cluster.submit(chain())
@@ -47,6 +47,7 @@ def test_every_kind_of_task_takes_and_gives_values_in_files(url, tmp_path, execu
     assert files(tmp_path) == []
 
 
+@pytest.mark.slow
 def test_processes_read_their_inputs_without_this_one(tmp_path, monkeypatch):
     read_here, get = [], FileStore.get
     monkeypatch.setattr(FileStore, "get", lambda store, key: read_here.append(key) or get(store, key))
@@ -63,7 +64,7 @@ def test_processes_read_their_inputs_without_this_one(tmp_path, monkeypatch):
         assert lengths == [1_000_000, 1_000_000]
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_a_file_that_is_gone_is_made_again_and_not_for_ever(tmp_path, executor):
     made, go = tmp_path / "made", tmp_path / "go"
     folder = tmp_path / "values"

@@ -49,6 +49,7 @@ def check_renamed():
     assert not hasattr(threading, "_register_atexit")
 
 
+@pytest.mark.slow
 @in_fresh_process
 def test_pandas_options_reach_other_processes_and_the_cache():
     with small_cluster(executor="processes", max_tasks=1, cache="cache") as cluster:
@@ -90,6 +91,7 @@ def test_a_refilled_table_is_mapped_as_it_was_without_the_internals_of_pandas(na
     assert run.result() == [1, 2, 3]
 
 
+@pytest.mark.slow
 @in_fresh_process
 def test_scikit_learn_keeps_its_configuration_and_its_callbacks():
     import sklearn
@@ -207,6 +209,7 @@ def set_boxed_state(target, box):
     box["set"](target, box["state"])
 
 
+@pytest.mark.slow
 def test_functions_and_classes_are_sent_if_cloudpickle_has_another_layout(monkeypatch):
     class Local:
         def answer(self):

@@ -196,6 +196,7 @@ def test_a_call_or_result_that_cannot_be_pickled_fails_alone(cluster):
             run.result(task)
 
 
+@pytest.mark.slow
 def test_a_thousand_waits_need_one_thread_and_survive_their_worker():
     arrived = {}
 
@@ -421,6 +422,7 @@ def test_a_long_call_stops_counting_while_it_still_runs(cluster, tmp_path, concu
     assert len(run.result(timeout=SOON)) == 2
 
 
+@pytest.mark.slow
 def test_a_home_remembers_the_calls_of_another_program_through_a_restart(homed):
     assert homed.submit(abs, -1, rate_limit="1/h").result(timeout=SOON) == 1
     homed.kill("master-1")
@@ -450,6 +452,7 @@ with af.Cluster(home=sys.argv[1]) as cluster:
 """
 
 
+@pytest.mark.slow
 def test_scripts_share_the_limits_of_a_module_and_of_their_own_file_but_not_of_a_name(homed, tmp_path):
     for name in ("a.py", "b.py", "a.py"):
         (tmp_path / name).write_text(PROGRAM)

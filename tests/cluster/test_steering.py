@@ -157,7 +157,13 @@ def test_a_replay_of_a_live_cluster_repeats_its_priorities_and_drains():
     assert sim.frames.tasks().sort_values("started_s").run.tolist() == [second.id, first.id]
 
 
-@pytest.fixture(params=["threads", "processes", "home"])
+@pytest.fixture(
+    params=[
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ]
+)
 def cluster(request, tmp_path):
     where = {"home": tmp_path / "home"} if request.param == "home" else {"executor": request.param}
     made = af.Cluster(masters=1, workers=1, max_tasks=1, **where)
@@ -165,6 +171,7 @@ def cluster(request, tmp_path):
     made.shutdown()
 
 
+@pytest.mark.slow
 def test_the_unstarted_rest_of_a_batch_follows_a_new_priority_and_a_drain(cluster, tmp_path):
     def call(item, folder):
         with open(folder / "order", "a") as order:
@@ -203,6 +210,7 @@ def test_the_unstarted_rest_of_a_batch_follows_a_new_priority_and_a_drain(cluste
     assert sorted(order()) == list(range(300))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cluster", ["processes", "home"], indirect=True)
 def test_a_worker_in_processes_of_its_own_reports_its_memory(cluster):
     def hold(size):

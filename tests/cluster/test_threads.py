@@ -29,7 +29,7 @@ def test_threads_that_create_a_cluster_of_one_name_get_the_same():
         assert one is other
 
 
-@pytest.mark.parametrize("place", ["kernel", "home"])
+@pytest.mark.parametrize("place", ["kernel", pytest.param("home", marks=pytest.mark.slow)])
 def test_calls_end_with_our_own_errors_when_two_threads_close_their_cluster(place, tmp_path):
     cluster = af.Cluster(masters=1, workers=1, home=tmp_path if place == "home" else None)
     calls = [cluster.queue_stats, lambda: cluster.submit(abs, -1).wait().release(), lambda: cluster.leader]

@@ -5,6 +5,7 @@ import contextlib
 import json
 import urllib.request
 
+import pytest
 from jupyter_client.jsonutil import json_default
 from jupyter_client.session import Session
 from lab import Lab
@@ -38,6 +39,7 @@ async def run_and_leave(lab, code):
     return kernel
 
 
+@pytest.mark.slow
 def test_a_kernel_whose_task_executes_is_spared_and_an_idle_one_is_culled(tmp_path):
     with contextlib.closing(Lab(tmp_path, server_options=CULLING)) as lab:
         # The working kernel runs its cell first, so it would also be the first to be culled.

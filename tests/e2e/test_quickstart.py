@@ -13,13 +13,14 @@ import pandas as pd
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 NAME = "00_quickstart.ipynb"
 FOLDER = Path(__file__).resolve().parents[2] / "notebooks"
 refreshing = SimpleNamespace(**runpy.run_path(str(FOLDER / "refresh.py")))
 
 
+@pytest.mark.smoke
 def test_the_quickstart_runs_is_saved_opened_again_and_converted(lab, read, converted):
     sheet = read(NAME)
     assert sheet.run()

@@ -5,7 +5,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 MAKE = """
 import agentflow as af, threading, time
@@ -75,6 +75,7 @@ def test_a_press_on_a_node_counts_though_it_is_drawn_anew_meanwhile(sheet, part)
     expect(node).to_have_attribute("aria-pressed", "true")
 
 
+@pytest.mark.smoke
 def test_controls_do_what_their_line_says(sheet):
     book = sheet("import agentflow as af\nmine = af.Cluster(masters=5, workers=1)\nmine")
     assert book.run()

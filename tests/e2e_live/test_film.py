@@ -5,6 +5,8 @@ from playwright.sync_api import expect
 
 import agentflow as af
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(scope="module")
 def film():

@@ -5,6 +5,8 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+pytestmark = pytest.mark.slow
+
 WORK = """
 import agentflow as af, threading
 cluster, end = af.Cluster(masters=3, workers=4), threading.Event()

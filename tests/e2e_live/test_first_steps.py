@@ -12,6 +12,8 @@ def price(row):
 cluster.map(price, range(8))"""
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_the_leader_can_be_killed_and_a_failed_task_inspected_and_retried(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster()\ncluster", FAILING)
     panel, run = book.at("af-cluster"), book.at("af-run")

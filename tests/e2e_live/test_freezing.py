@@ -9,7 +9,7 @@ import pytest
 from lab import SOON_MS, write_notebook
 from playwright.sync_api import Error, expect
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 WIDGET = "application/vnd.jupyter.widget-view+json"
 RUN = """
@@ -82,6 +82,7 @@ def test_dashboards_and_layouts_keep_their_pictures_when_the_kernel_restarts(she
     assert "model not found" not in book.page.content()
 
 
+@pytest.mark.smoke
 def test_an_orderly_shutdown_of_the_kernel_leaves_pictures(sheet):
     book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster")
     assert book.run()

@@ -12,7 +12,7 @@ from lab import IS_READY, SOON_MS, START_SECS, free_port, write_notebook
 from playwright.sync_api import expect
 from polling import until
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 # The run cannot end before the test has clicked "add worker".
 SETUP = "import agentflow as af; cluster = af.Cluster(masters=1, workers=0); run = cluster.map(int, [1, 'x'])"

@@ -22,6 +22,7 @@ print("over")
 """
 
 
+@pytest.mark.slow
 def test_a_wait_is_one_line_that_ends_quietly_and_a_cluster_fits_one_that_unfolds(sheet, pictures):
     book = sheet(WAIT, "cluster.watch('line')", width=900, height=700)
     book.begin()

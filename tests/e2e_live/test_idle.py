@@ -1,5 +1,6 @@
 """Views in which nothing happens are rarely drawn. `bench_live.py --idle` measures what that costs."""
 
+import pytest
 from playwright.sync_api import expect
 from polling import until
 
@@ -30,6 +31,7 @@ COUNT = """() => new Promise((done) => {
 })"""
 
 
+@pytest.mark.slow
 def test_idle_views_animate_nothing_until_time_is_slowed_down(sheet):
     book = sheet(VIEWS, height=2600)
     assert book.run()

@@ -12,6 +12,7 @@ def write(n):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("theme", ["light", pytest.param("dark", marks=pytest.mark.long)])
 def test_a_paused_holders_lease_runs_out_and_the_next_token_takes_over(sheet, chrome, pictures, theme):
     book = sheet(START, "cluster", "cluster.watch('locks')", dark=theme == "dark", height=2000)

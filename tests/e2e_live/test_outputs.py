@@ -7,7 +7,7 @@ import pytest
 from playwright.sync_api import expect
 from polling import until
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 OURS, ANYWIDGET, IPYWIDGETS = "agentflow-cluster", "anywidget", "@jupyter-widgets/jupyterlab-manager"
 SETUP = """

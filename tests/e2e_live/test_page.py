@@ -8,6 +8,8 @@ from playwright.sync_api import expect
 
 import agentflow as af
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = "<img src=x onerror=alert(1)>'&</script><script>alert(2)</script>"
 
 

@@ -1,5 +1,6 @@
 """From the panel, one reads the agents' conversations, steers runs and workers, and opens a run."""
 
+import pytest
 from playwright.sync_api import expect
 
 SETUP = """
@@ -23,6 +24,8 @@ NOTE_DOTS = """e => new MutationObserver((changes) => {
 }).observe(e, {childList: true})"""
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_clicks_lead_to_conversations_and_runs_and_change_the_queue(sheet, pictures):
     book = sheet(SETUP, height=2400)
     assert book.run()

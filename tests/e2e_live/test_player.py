@@ -3,9 +3,13 @@
 import itertools
 import re
 
+import pytest
 from playwright.sync_api import expect
 
+pytestmark = pytest.mark.slow
 
+
+@pytest.mark.smoke
 def test_a_story_is_told_and_an_election_fills_the_picture(sheet, pictures):
     book = sheet(
         "import agentflow as af\nstory = af.scenario('figure 8')\nstory",

@@ -4,7 +4,7 @@ import node_program
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 START = f"""
 import agentflow as af, psutil, sys

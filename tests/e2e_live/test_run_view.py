@@ -5,6 +5,8 @@ import re
 import pytest
 from playwright.sync_api import expect
 
+pytestmark = pytest.mark.slow
+
 MANY = """
 import agentflow as af
 cluster = af.Cluster(masters=1, workers=2)
@@ -83,6 +85,7 @@ cluster.submit(flow)"""
     book.execute("enough.set()")
 
 
+@pytest.mark.smoke
 def test_a_retry_runs_the_corrected_function_and_warns_where_it_was_requested(sheet, pictures):
     corrected = "def price(row):\n    warnings.warn('{}')\n    return row"
     book = sheet(

@@ -34,6 +34,7 @@ def looks(chrome):
     page.close()
 
 
+@pytest.mark.slow
 def test_pictures_fit_the_width_and_the_theme_of_their_page(looks):
     for motion in ("no-preference", "reduce"):
         assert all(each["box"] == each["drawn"] for each in looks(390, reduced_motion=motion)), "legible"

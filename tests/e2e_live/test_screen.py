@@ -7,6 +7,8 @@ from playwright.sync_api import expect
 
 from .test_freezing import RESTART
 
+pytestmark = pytest.mark.slow
+
 WORK = """
 import agentflow as af, queue
 cluster, lines = af.Cluster(masters=3, workers=4), queue.SimpleQueue()

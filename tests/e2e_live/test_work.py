@@ -1,6 +1,9 @@
 """The panel shows the runs and the queue as the tasks themselves see them."""
 
+import pytest
 from playwright.sync_api import expect
+
+pytestmark = pytest.mark.slow
 
 WORK = """
 import agentflow as af, threading

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="Windows does no
 PROGRAM = [sys.executable, "-S", "-c", "import time\nwhile time.process_time() < 0.1: pass"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_the_programs_of_plain_and_async_tasks_are_counted(executor):
     def convert(_):

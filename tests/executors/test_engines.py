@@ -188,9 +188,8 @@ def make(spec):
 
 def on(*kinds):
     """Run a test on these engines."""
-    return pytest.mark.parametrize(
-        "kind", [pytest.param(kind, marks=needs_mpi) if kind == "mpi" else kind for kind in kinds]
-    )
+    marks = {"mpi": [pytest.mark.slow, needs_mpi], "ray": [pytest.mark.slow]}
+    return pytest.mark.parametrize("kind", [pytest.param(kind, marks=marks.get(kind, ())) for kind in kinds])
 
 
 class Scene:
@@ -423,6 +422,7 @@ def test_resources_of_the_engines_own_are_passed_on(spec, kind, scene, ends):
     assert runner.close(SOON) == plain.close(SOON) == []
 
 
+@pytest.mark.slow
 @on(*FOREIGN)
 def test_a_group_has_an_engine_of_its_own_under_the_control_plane(spec, kind, scene, tmp_path, capfd):
     workers, objects = {"default": 1, "far": spec}, str(tmp_path / "values")
@@ -483,6 +483,7 @@ def test_a_process_that_dies_is_told_as_a_death_and_not_as_a_failure(make, kind,
     assert error.node == "w1"
 
 
+@pytest.mark.slow
 @needs_mpi
 def test_a_process_of_mpi_that_dies_takes_the_whole_program_with_it():
     began = time.monotonic()
@@ -514,6 +515,7 @@ print(ends.get().error, flush=True)
 """
 
 
+@pytest.mark.slow
 def test_a_process_of_dask_that_dies_is_told_as_a_death(started, ends):
     started("dask")
     import dask
@@ -571,6 +573,7 @@ def test_a_call_that_is_lost_with_the_scheduler_is_handed_on_again(make, spec, k
     assert ends.queue.empty()
 
 
+@pytest.mark.slow
 def test_rays_words_for_a_dead_process_are_known():
     exceptions = pytest.importorskip("ray.exceptions")
     names = [

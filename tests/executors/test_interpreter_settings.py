@@ -124,16 +124,19 @@ def test_processes_follow_the_program_without_a_restart(processes):
     assert processes.submit(os.getpid).result(timeout=SOON) == pid
 
 
+@pytest.mark.slow
 def test_the_processes_of_a_worker_with_threads_follow_the_program():
     with af.Cluster(masters=1, workers=1) as cluster:
         check_that_calls_follow(cluster, executor="processes")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"group": "pool"}], ids=["threads", "processes"])
 def test_a_home_follows_the_program(home, options):
     check_that_calls_follow(home, **options)
 
 
+@pytest.mark.slow
 def test_dask_follows_the_program_and_its_own_tasks_keep_their_settings():
     pytest.importorskip("distributed")
     from local_dask import local_dask
@@ -180,7 +183,7 @@ def test_a_lower_recursion_limit_reaches_only_a_process_that_runs_nothing_else(p
     assert sent({RECURSION_LIMIT: 700}).call(sys.getrecursionlimit) == 1000
 
 
-@pytest.mark.parametrize("place", ["processes", "home"])
+@pytest.mark.parametrize("place", ["processes", pytest.param("home", marks=pytest.mark.slow)])
 def test_what_an_initializer_sets_outranks_the_program_until_that_changes_again(place, tmp_path):
     options = {"executor": "processes"} if place == "processes" else {"home": tmp_path / "home"}
     set_up = setter("C", "EST5", 9000)

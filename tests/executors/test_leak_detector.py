@@ -57,6 +57,7 @@ def test_memoized_models_are_taken_for_a_leak_only_once_and_with_a_warning(runne
     assert [each.levelname for each in caplog.records if "replaces a process" in each.message] == ["WARNING"]
 
 
+@pytest.mark.slow
 def test_a_process_keeps_its_models_and_is_replaced_for_a_leak(runners, ends):
     def be_strict():
         from agentflow.executors import leaks

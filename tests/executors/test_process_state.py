@@ -5,6 +5,7 @@ import os
 
 import pytest
 from polling import SOON
+from slow_cases import with_slow
 from state_changes import CHANGES, NAMES, SET_UP, call, check_that_the_set_up_stays
 
 import agentflow as af
@@ -28,7 +29,7 @@ def shared():
         yield cluster
 
 
-@pytest.mark.parametrize("kind", CHANGES)
+@pytest.mark.parametrize("kind", with_slow(CHANGES, "scikit-learn"))
 def test_a_later_run_in_the_same_process_does_not_see_a_change(shared, kind):
     statement, expression = CHANGES[kind]
     if statement.startswith("import "):
@@ -84,6 +85,7 @@ def test_what_an_initializer_sets_up_stays():
         check_that_the_set_up_stays(cluster)
 
 
+@pytest.mark.slow
 def test_what_a_loader_sets_up_stays_but_not_what_its_task_changes():
     pytest.importorskip("pandas")
     source = SET_UP + "import pandas; pandas.options.display.max_rows = 3"
@@ -147,6 +149,7 @@ def test_a_result_does_not_depend_on_the_working_folder_because_its_task_importe
         assert len(cluster.outdated(flow)) == 0
 
 
+@pytest.mark.slow
 def test_the_processes_of_a_home_undo_a_change(tmp_path):
     with one_process(home=tmp_path / "home") as cluster:
         for kind in ("folder", "new variable", "path", "umask", "locale"):

@@ -111,6 +111,7 @@ def test_a_result_that_cannot_be_read_here_is_an_error_of_its_task(runner, ends)
     assert "cannot be read here: ValueError" in str(ends.outcome().error)
 
 
+@pytest.mark.slow
 def test_a_process_that_dies_fails_its_own_task_only(runner, ends, wait_for_file):
     runner.start(1, partial(_announce_and_wait, wait_for_file.path), ends)
     pid = int(wait_for_file())

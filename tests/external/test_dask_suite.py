@@ -14,6 +14,7 @@ MODULES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("every", [13, pytest.param(1, marks=pytest.mark.long)])
 def test_a_cluster_passes_the_tests_of_dasks_collections(every, tmp_path):
     assert passed_cases(tmp_path, "dask_cases", *MODULES, "--every", str(every)) >= 900 // every

@@ -4,6 +4,7 @@ import pytest
 from outside_suites import passed_cases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options",
     [

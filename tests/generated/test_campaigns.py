@@ -6,6 +6,8 @@ On a home and on Dask, one of the seeds has a second program. On Dask, the other
 import pytest
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("on", "first", "count"), [("threads", 0, 25), ("processes", 0, 6), ("home", 2, 2), ("dask", 7, 2)]

@@ -11,6 +11,8 @@ def arguments(on):
     return "--maps", "--on", on, "--seeds", ",".join(map(str, SEEDS[on])), "--as", "script"
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("on", SEEDS)
 def test_each_item_of_a_long_map_behaves_as_if_it_ran_alone(campaign, on):

@@ -4,7 +4,7 @@ import pytest
 
 from agentflow.executors.spawning import has_gil
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 needs_gil = pytest.mark.skipif(not has_gil(), reason='without a GIL, "auto" stays on threads')
 
@@ -23,6 +23,7 @@ assert probes.trial.is_oracle or re.search('tp+t', ''.join('t' if pid == os.getp
 """
 
 
+@pytest.mark.smoke
 @needs_gil
 @pytest.mark.parametrize(
     ("arguments", "mode"),

@@ -5,6 +5,8 @@ import textwrap
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PROGRAM = """\
 import contextlib, logging, os, signal, tempfile, threading, uuid, warnings
 import agentflow as af

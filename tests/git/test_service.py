@@ -24,6 +24,8 @@ from agentflow.git.forge import write_status
 from agentflow.git.journal import Journal
 from agentflow.git.ledger import Ledger, Report
 
+pytestmark = pytest.mark.slow
+
 SECRET = "a secret between two"
 PAGE = (Path(af.__file__).parents[1] / "notebooks/guide/git.md").read_text(encoding="utf-8")
 """The manual's page: its files are what is pushed, and its configuration is the service's."""

@@ -35,6 +35,7 @@ def test_what_a_file_raises_is_the_outcome_and_it_sees_no_secret(monkeypatch):
     assert outcome == SubmissionResult(error="OSError: [Errno None] thing", is_final=True)
 
 
+@pytest.mark.slow
 def test_a_file_that_ends_its_process_or_never_ends_does_not_hold_up_the_service(monkeypatch):
     ended = Submitter().submit(order("import os\nos._exit(3)"))
     assert ended == SubmissionResult(error="the process of x.py ended with status 3", is_final=True)

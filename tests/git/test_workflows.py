@@ -57,6 +57,7 @@ def test_a_file_runs_with_the_modules_beside_it_and_says_where_it_comes_from(che
     assert cluster.submit(abs, -1).origin is None
 
 
+@pytest.mark.slow
 def test_workers_in_other_processes_need_no_copy_and_every_client_learns_the_commit(checkout, tmp_path):
     commit = checkout.commit(FILES)
     cluster = af.Cluster(masters=1, workers=1, home=tmp_path / "home")
@@ -76,6 +77,7 @@ def test_workers_in_other_processes_need_no_copy_and_every_client_learns_the_com
         cluster.shutdown()
 
 
+@pytest.mark.slow
 def test_a_function_with_a_cache_brings_its_commit_along(checkout):
     checkout.commit(
         {

@@ -95,7 +95,7 @@ def cell():
     return names
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_they_are_submitted_mapped_and_chunked(cell, executor):
     rows = (1, 2)
     with af.Cluster(masters=1, workers=1, executor=executor) as cluster:

@@ -475,6 +475,7 @@ print([os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) for child in children]
 """
 
 
+@pytest.mark.slow
 def test_ten_processes_may_create_the_schema_at_once(url, sql, engine):
     if engine != "sqlite":
         sql("DROP TABLE IF EXISTS distributed_locks")

@@ -24,10 +24,10 @@ NAMED = (
 OTHERS = ("steal-of-the-living", "cleanup-deletes")
 
 
-def honest_run(engine):
+def honest_run(engine, *, marks=()):
     # One key for all of them: in a short run, whoever was paused past the ttl must meet a successor that wrote.
     arguments = (f"--engine={engine}", "--processes=4", "--seconds=8", "--keys=1")
-    return pytest.param(engine, marks=pytest.mark.fault_run(*arguments), id=engine)
+    return pytest.param(engine, marks=[pytest.mark.fault_run(*arguments), *marks], id=engine)
 
 
 def mutant_run(engine, mutant, *, seconds=45, marks=()):
@@ -46,10 +46,11 @@ def done(request):
     return done
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)  # a busy machine takes long to show what must be shown
 @pytest.mark.parametrize(
     "engine",
-    [honest_run("sqlite"), honest_run("postgresql"), honest_run("mariadb")],
+    [honest_run("sqlite"), honest_run("postgresql", marks=[pytest.mark.smoke]), honest_run("mariadb")],
 )
 def test_the_lock_holds_under_faults(engine, done):
     assert done.returncode == 0
@@ -76,7 +77,7 @@ def test_the_lock_holds_under_faults(engine, done):
         ),
     ],
 )
-@pytest.mark.plants_faults
+@pytest.mark.slow
 def test_a_mutant_is_caught(mutant, done):
     assert f"mutant {mutant} was caught" in done.stdout
     assert done.returncode == 0

@@ -251,7 +251,7 @@ def test_a_table_of_a_later_format_is_refused(engine, database, fence):
             fence.create(conn)
 
 
-@pytest.mark.parametrize("engine", ["mariadb", "mysql"])
+@pytest.mark.parametrize("engine", ["mariadb", pytest.param("mysql", marks=pytest.mark.slow)])
 def test_a_table_without_transactions_is_converted(engine, database, old_fence):
     with database.connect() as conn:
         conn.exec_driver_sql(f"ALTER TABLE {old_fence.table} ENGINE=MEMORY")

@@ -9,6 +9,7 @@ import pytest
 NOTEBOOK = Path(__file__).resolve().parents[2] / "notebooks" / "05_locks.ipynb"
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 # jupyter_client warns that a kernel on loopback speaks TCP; that is where these kernels run.
 @pytest.mark.filterwarnings("ignore")

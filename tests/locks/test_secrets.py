@@ -133,6 +133,7 @@ def no_other_host(server, monkeypatch):
     monkeypatch.setenv("PGPORT", str(server.port))  # psycopg does not resolve an IP address
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("no_other_host", "hurried")
 def test_no_part_of_a_generated_password_is_shown(server, caplog):
     refusals = []

@@ -108,7 +108,7 @@ def test_locks_work_in_every_sql_mode(servers, root, key, mode):
         asyncio.run(three_terms(servers.get("mariadb").url, key))
 
 
-both_mysqls = pytest.mark.parametrize("engine", ["mariadb", "mysql"])
+both_mysqls = pytest.mark.parametrize("engine", ["mariadb", pytest.param("mysql", marks=pytest.mark.slow)])
 
 
 @both_mysqls

@@ -27,6 +27,7 @@ def container(folder, name, service):
     return Container(name, [each.replace("$$", "$") for each in service["command"]], mounts, variables)
 
 
+@pytest.mark.slow
 def test_a_run_from_the_machine_itself_completes_with_the_lock_database_of_the_secret(tmp_path, monkeypatch):
     certify(
         tmp_path,

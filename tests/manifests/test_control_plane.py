@@ -11,7 +11,7 @@ from containers import agentflow, certify
 from control_plane import ControlPlane
 from pods import objects_in
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 SPACE = "--namespace=etl"
 

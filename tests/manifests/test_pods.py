@@ -10,7 +10,7 @@ from containers import SOON, Containers, agentflow, certify
 from pods import TLS, Pods
 from polling import until
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 NODES = ("master-0", "master-1", "master-2", "master-3", "worker-0", "worker-1")
 
@@ -65,6 +65,7 @@ def test_a_run_completes_once_all_pods_are_ready(cluster):
     assert cluster.submit(pow, 2, 10).result(timeout=SOON) == 1024
 
 
+@pytest.mark.smoke
 def test_a_leader_that_is_stopped_hands_over_and_comes_back(cluster, machines, pods):
     before = cluster.leader
     begun = time.monotonic()

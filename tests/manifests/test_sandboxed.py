@@ -16,7 +16,7 @@ import pytest
 from containers import SOON, Containers, agentflow, certify
 from pods import TLS, Pods
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
 SOURCE = Path(__file__).resolve().parents[2] / "agentflow"
 

@@ -117,6 +117,7 @@ def compare(seed):
     assert broken.sim.check().is_violated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(len(MEMORIES)))
 def test_a_proof_covers_every_simulation_and_a_counterexample_replays(seed):
     compare(seed)

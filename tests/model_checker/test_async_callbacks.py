@@ -247,6 +247,7 @@ def logs(state):
     return tuple((name, repr(node.log)) for name, node in state.items())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [*range(3), *(pytest.param(each, marks=pytest.mark.long) for each in range(3, 30))]
 )

@@ -1,6 +1,7 @@
 """With `restart=False`, the broadcasts of the textbooks get the textbooks' verdicts from every engine."""
 
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.model_checker.problem import Model, Problem
@@ -68,7 +69,10 @@ def three(node):
     return dict.fromkeys("abc", node)
 
 
-@pytest.mark.parametrize(("node", "given", "holds"), VERDICTS)
+@pytest.mark.parametrize(
+    ("node", "given", "holds"),
+    with_slow(VERDICTS, (Eager, agreement, True), (MajorityAck, uniform_agreement, True)),
+)
 def test_explore_gives_the_verdict_of_the_book(node, given, holds):
     found = af.explore(
         three(node), [("a", "m")], [given], crash=1, restart=False, seconds=0.7 if holds else 30

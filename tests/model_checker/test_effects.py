@@ -165,6 +165,7 @@ print(sim.trace.digest(), sim.check(lambda state: not hasattr(state["a"], "got")
 """
 
 
+@pytest.mark.slow
 def test_a_run_that_sends_sets_has_one_digest_and_one_explanation_with_any_hash_seed():
     outputs = {
         subprocess.check_output(

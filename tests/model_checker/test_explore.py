@@ -29,6 +29,7 @@ def two_hold_it(state):
     return sum(node.holds for node in state.values()) > 1
 
 
+@pytest.mark.slow
 def test_a_promise_that_a_crash_wipes_is_found_and_cut_to_the_steps_that_matter():
     found = af.explore(dict.fromkeys("abc", Forgetful), PROPOSALS, crash=1, seconds=120)
     assert not found
@@ -37,6 +38,7 @@ def test_a_promise_that_a_crash_wipes_is_found_and_cut_to_the_steps_that_matter(
     assert [step.kind for step in found.steps].count("crash") == 1
 
 
+@pytest.mark.slow
 def test_the_simulation_of_what_was_found_stands_at_the_bad_state_and_goes_on():
     found = af.explore(dict.fromkeys("abc", Forgetful), PROPOSALS, crash=1, seconds=120)
     decisions = {record.payload for record in found.sim.trace if record.kind == "decide"}
@@ -45,12 +47,14 @@ def test_the_simulation_of_what_was_found_stands_at_the_bad_state_and_goes_on():
     assert found.sim.run_for(1).now == 1.0
 
 
+@pytest.mark.slow
 def test_paxos_holds_in_every_state_of_two_acceptors():
     found = af.explore(dict.fromkeys("ab", Paxos), PROPOSALS, crash=1, seconds=120)
     assert found.is_complete
     assert repr(found) == f"<Exploration: holds in all {found.states:,} states>"
 
 
+@pytest.mark.slow
 def test_the_same_seed_finds_the_same_steps():
     runs = [
         af.explore(dict.fromkeys("abc", Forgetful), PROPOSALS, crash=1, seed=3, seconds=120) for _ in range(2)
@@ -62,6 +66,7 @@ def test_a_proof_of_one_state_says_so():
     assert af.explore({"a": Lock}).explanation == "holds in the only state"
 
 
+@pytest.mark.slow
 def test_several_processes_find_the_same():
     alone, many = (
         af.explore(dict.fromkeys("abc", Forgetful), PROPOSALS, crash=1, seconds=math.inf, processes=count)
@@ -192,6 +197,7 @@ def all_know_all(state):
     return all(node.seen == [1, 2] for node in state.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["lose", "partition"])
 def test_what_a_lost_message_prevents_for_ever_is_found_with_the_state_that_stays(fault):
     asked = {"do": [("a", 1), ("b", 2)], "properties": [all_know_all]}
@@ -203,6 +209,7 @@ def test_what_a_lost_message_prevents_for_ever_is_found_with_the_state_that_stay
     assert af.explore(dict.fromkeys("abc", Repeats), **asked, **{fault: 1}, seconds=3)
 
 
+@pytest.mark.slow
 def test_where_nothing_is_lost_every_order_comes_to_the_same():
     found = af.explore(dict.fromkeys("ab", Spreads), [("a", 1), ("b", 2)], [all_know_all], seconds=60)
     assert found.is_complete
@@ -272,6 +279,7 @@ class CarefulHolder(Holder):
         return self.asked
 
 
+@pytest.mark.slow
 def test_time_passes_where_nodes_look_at_it():
     def two_hold_it(state):
         return sum(state[name].until > state.now for name in "ab") > 1
@@ -339,6 +347,7 @@ class Careless(Votes):
         return ctx.id == "e"
 
 
+@pytest.mark.slow
 def test_states_that_differ_only_in_which_node_is_which_count_once():
     def two_win(state):
         return sum(node.won for node in state.values()) > 1
@@ -403,6 +412,7 @@ class Backup:
         ctx.set_timer("watch", 3.0)
 
 
+@pytest.mark.slow
 def test_what_must_arrive_in_time_does_so_however_long_nothing_else_happens():
     nodes = dict.fromkeys("ab", Backup)
     assert not af.explore(nodes, never=lambda state: state["a"].leads and state["b"].leads)
@@ -411,6 +421,7 @@ def test_what_must_arrive_in_time_does_so_however_long_nothing_else_happens():
     )
 
 
+@pytest.mark.slow
 def test_a_bound_on_latency_keeps_time_outs_honest():
     nodes = dict.fromkeys("ab", Impatient)
     assert not af.explore(nodes, never=lambda state: state["a"].leads and state["b"].leads)
@@ -439,7 +450,9 @@ class Watch:
             ctx.set_timer("late", 0.5)
 
 
-@pytest.mark.parametrize(("latency", "holds"), [(0.2, True), (0.3, False)])
+@pytest.mark.parametrize(
+    ("latency", "holds"), [pytest.param(0.2, True, marks=pytest.mark.slow), (0.3, False)]
+)
 def test_no_time_passes_over_a_message_that_must_arrive(latency, holds):
     nodes = dict.fromkeys("ab", Watch)
     found = af.explore(nodes, never=lambda state: state["a"].doubts, latency=latency, seconds=1)
@@ -605,6 +618,7 @@ class Newest:
             ctx.reply(max(self.heard)[1], to=self.request)
 
 
+@pytest.mark.slow
 def test_a_reader_that_finds_what_the_next_one_does_not_is_met_before_every_state_is_looked_at():
     do = [("a", ("write", 1)), ("b", "read"), ("c", "read")]
     found = af.explore(dict.fromkeys("abc", Newest), do, [af.linearizable("register")], seconds=60)

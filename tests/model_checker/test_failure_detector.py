@@ -65,6 +65,7 @@ def consensus(node, **options):
     return af.explore(dict.fromkeys("abc", node), (), properties, crash=2, decisions=(), **BOUNDED | options)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"fifo": True}, {"duplicate": 1}, {"latency": 0.1}], ids=str)
 def test_hierarchical_consensus_holds_and_its_mistakes_are_found(options):
     found = consensus(Hierarchical, **options)
@@ -116,6 +117,7 @@ def is_complete(state):
     return all(set(node.told) == set(state.down) for node in state.values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{}, {"fifo": True}, {"topology": "line"}, {"symmetric": ["b", "c"]}], ids=str
 )

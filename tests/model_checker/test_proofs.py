@@ -266,6 +266,7 @@ class Relays(Plain):
             ctx.broadcast(msg)
 
 
+@pytest.mark.slow
 def test_a_crash_falls_between_two_sends():
     @af.eventually(within=5)
     def both_or_neither(state):

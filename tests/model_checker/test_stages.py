@@ -218,6 +218,7 @@ def test_a_pruned_state_is_not_taken_for_a_deadlock():
     assert not af.explore(PAIR, TWICE, [af.eventually(counted(3))], prune=counted(1))
 
 
+@pytest.mark.slow
 def test_a_later_stage_starts_at_a_violation_with_its_own_budgets_and_properties():
     first = af.explore(PAIR, TWICE, never=lambda state: state.down and state["a"].fired, crash=1)
     assert first.sim.state.down == ("b",)

@@ -54,6 +54,7 @@ def test_three_nodes_with_one_traitor_disagree_in_the_search_and_in_its_replay(a
     assert [each.promise for each in found.sim.check(decisions="agreement").violations()] == ["agreement"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("traitor", [pytest.param("a", marks=pytest.mark.long), "d"])
 def test_brachas_broadcast_is_proved_with_four_nodes(traitor):
     found = bracha.explore(byzantine=[traitor], properties=[], seconds=60)
@@ -409,6 +410,7 @@ def test_disjoint_paths_keep_out_the_lie_of_a_relay():
     assert found.sim.node("2").delivered == "lie"
 
 
+@pytest.mark.slow
 def test_one_traitor_blocks_a_broadcast_unless_the_graph_is_3_connected():
     assert not broadcast_with_a_liar(Dolev, networkx.cycle_graph(4), all_deliver)
     assert broadcast_with_a_liar(Dolev, networkx.complete_bipartite_graph(3, 3), all_deliver)

@@ -6,6 +6,8 @@ import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
+
 import agentflow.monitoring
 from agentflow.monitoring.metrics_files import monitoring_files
 
@@ -13,6 +15,7 @@ ALERTS = Path(agentflow.monitoring.__file__).with_name("alerts.yml")
 CASES = Path(__file__).parent / "testdata" / "alerts_test.yml"
 
 
+@pytest.mark.slow
 def test_each_alert_fires_where_it_should_and_not_before(tmp_path):
     for each in (ALERTS, CASES):
         shutil.copy(each, tmp_path)

@@ -120,6 +120,7 @@ def test_a_server_that_was_closed_can_be_opened_again():
             assert answer.status == 200
 
 
+@pytest.mark.slow
 def test_processes_tell_their_own_metrics(tmp_path):
     with af.Cluster(masters=1, workers=2, home=tmp_path / "home") as cluster:
         try:

@@ -163,6 +163,7 @@ def test_each_call_of_an_executor_belongs_to_the_trace_of_its_own_caller(cluster
     assert outside.result()[1] is None
 
 
+@pytest.mark.slow
 def test_one_trace_covers_the_notebook_and_the_process_of_a_worker(spans, collector, tmp_path, monkeypatch):
     url, got = collector
     monkeypatch.setenv("OTEL_TRACES_EXPORTER", "otlp")

@@ -240,6 +240,7 @@ def await_agreement(cluster, run, folder):
     until(lambda: not differences(), differences)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("moves_to_processes")
 @pytest.mark.parametrize(
     ("of_workers", "of_map", "fault"),
@@ -270,6 +271,7 @@ def test_a_busy_slot_has_a_started_call_with_each_executor(
             gate.open()
 
 
+@pytest.mark.slow
 def test_a_busy_slot_has_a_started_call_at_a_home(gate, tmp_path):
     with af.Cluster(masters=1, workers=1, home=tmp_path / "home") as cluster:
         try:

@@ -83,6 +83,7 @@ def records(count=100):
     return [{"id": np.int64(at), "at": (1, 2), "more": ({"tags": {at}}, [at])} for at in range(count)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [0, BULK_BYTES])
 def test_arguments_and_results_keep_their_structure_and_share_nothing_mutable(size):
     for seed in range(80):

@@ -217,6 +217,7 @@ def graphs(draw):
     return [loop, *objects]
 
 
+@pytest.mark.slow
 @settings(max_examples=5 * settings().max_examples)
 @given(graphs())
 def test_a_graph_of_such_objects_is_lent_as_pickle_rebuilds_it(value):

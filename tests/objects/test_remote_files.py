@@ -17,7 +17,7 @@ def threads_of_the_bucket(bucket):
     """They are there before the first test and last longer than it."""
 
 
-@pytest.fixture(params=["file", "s3", "memory"])
+@pytest.fixture(params=["file", pytest.param("s3", marks=pytest.mark.slow), "memory"])
 def url(request, tmp_path):
     match request.param:
         case "file":

@@ -224,6 +224,7 @@ def test_a_worker_reports_an_attempt_although_it_can_store_nothing(
     assert completion.error.type == reported
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "variable"), [(FileStore, "AWS_ACCESS_KEY_ID"), (RemoteFiles, "FSSPEC_S3_KEY")]
 )

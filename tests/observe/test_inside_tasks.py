@@ -184,6 +184,7 @@ def go_through(cluster, checks, tmp_path):
             gate.open()
 
 
+@pytest.mark.slow
 def test_tasks_in_threads_can_be_watched(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
         go_through(cluster, EVERYWHERE + CPU + SHARING, tmp_path)
@@ -193,6 +194,7 @@ def test_tasks_in_threads_can_be_watched(tmp_path):
     assert cluster.frames.workers().memory_bytes[0] is pd.NA
 
 
+@pytest.mark.slow
 def test_tasks_in_processes_can_be_watched(tmp_path):
     fatal = [the_last_output_of_a_process_that_dies_is_kept, output_shows_while_the_task_holds_the_gil]
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
@@ -207,6 +209,7 @@ def test_tasks_in_a_thread_pool_can_be_watched(tmp_path):
         assert cluster.frames.workers().memory_bytes[0] is pd.NA
 
 
+@pytest.mark.slow
 def test_tasks_in_a_process_pool_can_be_watched(tmp_path):
     with (
         ProcessPoolExecutor(1, mp_context=get_context("spawn")) as pool,
@@ -215,6 +218,7 @@ def test_tasks_in_a_process_pool_can_be_watched(tmp_path):
         go_through(cluster, [*EVERYWHERE, *PEAK, the_last_output_of_a_process_that_dies_is_kept], tmp_path)
 
 
+@pytest.mark.slow
 def test_tasks_at_a_home_can_be_watched_also_by_another_program(tmp_path, gate, capsys):
     home = tmp_path / "home"
 

@@ -102,6 +102,7 @@ def test_tables_that_were_full_take_more_once_there_is_room(cluster):
     assert cluster.submit(pow, 2, 5).result(timeout=SOON) == 32
 
 
+@pytest.mark.slow
 def test_a_worker_drops_the_calls_of_a_released_map(cluster):
     [worker] = cluster.workers
     cluster.submit(int).wait(SOON)

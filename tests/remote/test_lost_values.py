@@ -18,7 +18,7 @@ SOON = 120
 HARMS = ("removed", "emptied", "truncated", "zero-filled")
 
 
-@pytest.fixture(scope="module", params=["threads", "processes"])
+@pytest.fixture(scope="module", params=["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def cluster(request, tmp_path_factory):
     home = tmp_path_factory.mktemp("home")
     with af.Cluster(home=home, masters=1, workers=1, executor=request.param) as cluster:

@@ -46,6 +46,7 @@ def test_a_view_offers_no_time_to_stop_where_time_is_the_machines(at_home, live)
     assert offered == [False, True]
 
 
+@pytest.mark.slow
 def test_a_worker_whose_process_has_ended_is_lost_long_before_one_that_is_silent(at_home):
     def is_alive():
         worker = at_home.plane().workers.get("worker-1")

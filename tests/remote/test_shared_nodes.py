@@ -54,6 +54,7 @@ def test_a_client_that_is_cut_off_knows_itself_in_the_faults_of_another(one, oth
     other.slow("master-1", 0)
 
 
+@pytest.mark.slow
 def test_a_node_that_starts_during_a_cut_is_cut_off(one, other):
     one.partition({"worker-1"}, {"master-1"})
     one.restart("worker-1")
@@ -70,6 +71,7 @@ def test_a_node_that_stood_still_while_the_cut_was_mended_is_mended(one):
     until(lambda: faults_of(one, "worker-1") == {}, one.diagnose)
 
 
+@pytest.mark.slow
 def test_a_client_knows_the_workers_that_another_adds_and_removes(one, other):
     added = one.add_worker("spare").id
     assert set(other.workers) == {"worker-1", added}
@@ -79,6 +81,7 @@ def test_a_client_knows_the_workers_that_another_adds_and_removes(one, other):
     assert added not in one.diagnose()
 
 
+@pytest.mark.slow
 def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_stood_still(one, other):
     one.pause("worker-1")
     added = one.add_master(timeout=SOON).id
@@ -91,6 +94,7 @@ def test_a_leader_that_joined_is_found_by_another_client_and_by_a_worker_that_st
     assert "master-1" not in set(one.frames.nodes().id)
 
 
+@pytest.mark.slow
 def test_a_master_whose_client_left_before_it_voted_is_named_and_admitted_by_the_next(one):
     with af.Cluster(home=one.home) as hasty, pytest.raises(af.TimedOut):
         hasty.add_master(timeout=0.001)
@@ -100,7 +104,7 @@ def test_a_master_whose_client_left_before_it_voted_is_named_and_admitted_by_the
     assert "master_outside" not in one.diagnose().causes
 
 
-@pytest.mark.parametrize("kind", ["worker", "master"])
+@pytest.mark.parametrize("kind", ["worker", pytest.param("master", marks=pytest.mark.slow)])
 def test_a_node_that_another_client_removed_meanwhile_is_removed(one, other, kind):
     node = getattr(one, f"add_{kind}")().id
     getattr(other, f"remove_{kind}")(other.read(lambda: node))
@@ -120,6 +124,7 @@ def test_threads_of_a_worker_that_is_down_are_not_reported(one, other):
     one.restart("worker-1")
 
 
+@pytest.mark.slow
 def test_shutdown_ends_a_worker_that_another_client_added(tmp_path):
     with af.Cluster(masters=1, workers=0, home=tmp_path) as one, af.Cluster(home=tmp_path) as other:
         added = other.add_worker().id

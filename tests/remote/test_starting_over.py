@@ -18,6 +18,7 @@ def cell(home, **settings):
     return af.Cluster(masters=1, workers=1, home=home, name=home.name, **settings)
 
 
+@pytest.mark.slow
 def test_a_cell_that_runs_again_starts_a_home_that_somebody_else_ended(tmp_path):
     with cell(tmp_path) as cluster:
         run = cluster.submit(pow, 2, 5).wait(SOON)
@@ -28,6 +29,7 @@ def test_a_cell_that_runs_again_starts_a_home_that_somebody_else_ended(tmp_path)
         cluster.shutdown()
 
 
+@pytest.mark.slow
 def test_a_home_that_is_deleted_ends_its_processes_and_its_client_leaves_the_next_alone(tmp_path):
     home = tmp_path / "etl"
     with cell(home, linger_secs=4) as old:
@@ -73,6 +75,7 @@ def test_processes_of_a_deleted_home_do_not_touch_the_values_of_the_next(tmp_pat
     assert home_values(home).get(key) == "n" * size
 
 
+@pytest.mark.slow
 def test_a_cell_that_runs_again_after_its_home_was_deleted_makes_a_new_cluster(tmp_path):
     home = tmp_path / "etl"
     old = cell(home)
@@ -84,6 +87,7 @@ def test_a_cell_that_runs_again_after_its_home_was_deleted_makes_a_new_cluster(t
         new.shutdown()
 
 
+@pytest.mark.slow
 def test_a_client_that_stood_still_is_not_said_to_have_held_up_the_masters(at_home):
     at_home.read(lambda: setattr(at_home._backend.deployment.host, "stalled", (at_home.now, 30.0)))
     assert "stalled" not in at_home.diagnose().causes

@@ -23,6 +23,7 @@ def wait_for(path):
     return "done"
 
 
+@pytest.mark.slow
 def test_a_master_that_starts_after_a_sleep_keeps_timeouts_and_dates_events_by_its_clock(
     tmp_path, monkeypatch
 ):

@@ -99,7 +99,7 @@ def test_type_text_and_attributes_arrive(error):
 
 @pytest.mark.parametrize(("error", "name"), [(SystemExit(3), "code"), (StopIteration(5), "value")])
 def test_attributes_arrive_where_dask_has_changed_how_exceptions_are_pickled(error, name):
-    pickling_support = pytest.importorskip("tblib.pickling_support", reason="Dask is not installed")
+    pickling_support = pytest.importorskip("tblib.pickling_support")  # Dask installs it
     with unittest.mock.patch.dict(copyreg.dispatch_table):
         pickling_support.install()
         assert getattr(sent(error), name) == error.args[0]

@@ -4,6 +4,7 @@ import fcntl
 import os
 import time
 
+import pytest
 from polling import SOON
 
 import agentflow as af
@@ -29,6 +30,7 @@ class SlowToUnpickle:
         return enter, self.places
 
 
+@pytest.mark.slow
 def test_a_worker_beats_while_the_arguments_of_a_task_for_its_pool_are_unpickled(tmp_path):
     here, gate = tmp_path / "here", tmp_path / "gate"
     with af.Cluster(masters=1, workers=1, executor="processes", home=tmp_path / "home") as cluster:

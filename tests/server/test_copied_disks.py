@@ -9,7 +9,7 @@ from polling import SOON
 
 import agentflow as af
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 
 
 def results(home, *words, **settings):
@@ -65,6 +65,7 @@ def home(template, tmp_path):
     return tmp_path / "home"
 
 
+@pytest.mark.smoke
 def test_a_client_of_a_wiped_history_cannot_shut_down_the_new_cluster(tmp_path):
     home = tmp_path / "home"
     with af.Cluster(masters=1, workers=0, home=home) as old:

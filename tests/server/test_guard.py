@@ -35,6 +35,7 @@ def cluster(tmp_path):
         cluster.shutdown()
 
 
+@pytest.mark.slow
 def test_a_worker_that_a_task_took_down_is_started_again(cluster, tmp_path):
     run = cluster.submit(die_once, str(tmp_path / "died"))
     assert run.result(timeout=SOON) > 0
@@ -43,6 +44,7 @@ def test_a_worker_that_a_task_took_down_is_started_again(cluster, tmp_path):
     assert "worker-1 is started again: it had ended by signal 9, perhaps by one of its tasks" in log
 
 
+@pytest.mark.slow
 def test_nodes_that_the_system_kills_all_at_once_are_started_again(cluster):
     run = cluster.submit(pow, 2, 5).wait(SOON)
     for node in ("master-1", "worker-1"):
@@ -56,6 +58,7 @@ def test_nodes_that_the_system_kills_all_at_once_are_started_again(cluster):
     )
 
 
+@pytest.mark.slow
 def test_a_worker_that_crashes_while_all_masters_are_down_is_there_when_they_return(cluster):
     cluster.submit(int).wait(SOON)
     cluster.kill("master-1")
@@ -66,6 +69,7 @@ def test_a_worker_that_crashes_while_all_masters_are_down_is_there_when_they_ret
     assert cluster.submit(int).result(timeout=SOON) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "end",
     [
@@ -90,6 +94,7 @@ def test_a_master_that_is_ended_between_its_crash_and_its_restart_stays_down(tmp
         assert (home.living(), home.node("master-1").life) == ([], 1)
 
 
+@pytest.mark.slow
 def test_opening_a_home_starts_the_nodes_that_died_with_their_supervisor_and_no_others(tmp_path):
     with af.Cluster(masters=1, workers=3, home=tmp_path) as cluster, contextlib.ExitStack() as stack:
         stack.callback(cluster.shutdown)
@@ -112,6 +117,7 @@ def has_exited(process):
         return True
 
 
+@pytest.mark.slow
 def test_nodes_that_are_new_interpreters_are_guarded_and_ended_alike(cluster, tmp_path):
     """That is how Windows and macOS start them."""
     home = cluster.home
@@ -127,6 +133,7 @@ def test_nodes_that_are_new_interpreters_are_guarded_and_ended_alike(cluster, tm
     assert "worker-1 has ended: it received a signal" in log
 
 
+@pytest.mark.slow
 def test_the_crash_of_a_worker_that_got_a_task_is_no_failure_to_start(cluster):
     backoff = Backoff(cluster.home, "worker-1")
     assert [backoff.next_pause_secs() for _ in range(3)] == [0.25, 0.5, 1]
@@ -141,6 +148,7 @@ def test_the_pause_doubles_up_to_a_limit_and_is_short_again_after_a_steady_life(
     assert backoff.next_pause_secs() == 0.25
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="only a fork inherits the lock")
 def test_a_restart_waits_while_a_child_of_the_ended_process_holds_its_lock(cluster, monkeypatch):
     home = cluster.home
@@ -154,6 +162,7 @@ def test_a_restart_waits_while_a_child_of_the_ended_process_holds_its_lock(clust
     assert not held
 
 
+@pytest.mark.slow
 def test_a_worker_that_somebody_killed_or_removed_stays_down(cluster):
     home = cluster.home
     assert not await_restart(home, "worker-1", os.getpid(), SOON), "it lives"

@@ -268,6 +268,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_what_a_script_defines_works_in_the_worker_and_comes_back_as_its_own(tmp_path):
     script = tmp_path / "script.py"
     script.write_text(SCRIPT)
@@ -293,6 +294,7 @@ def test_a_value_whose_file_is_damaged_is_computed_again(cluster):
     assert run.result("made", timeout=SOON) == list(range(100))
 
 
+@pytest.mark.slow
 def test_a_task_that_ends_its_process_is_given_to_another_worker(make_cluster, tmp_path):
     cluster = make_cluster(workers=2, slots=1)
 
@@ -328,6 +330,7 @@ def test_a_task_past_its_time_gives_its_place_to_others(make_cluster, tmp_path):
     (tmp_path / "go").touch()
 
 
+@pytest.mark.slow
 def test_processes_of_the_worker_run_its_tasks_and_read_its_values(make_cluster):
     cluster = make_cluster(executor="processes")
     flow = af.Workflow("far")

@@ -5,6 +5,7 @@ import subprocess
 import sys
 
 import psutil
+import pytest
 from own_program import running
 
 SUBMITS = """
@@ -54,6 +55,8 @@ def processes_of(home):
     return [each for each in psutil.process_iter(["cmdline"]) if str(home) in (each.info["cmdline"] or ())]
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_run_outlives_the_script_that_submitted_it(tmp_path):
     home, gate = tmp_path / "home", tmp_path / "gate"
     try:

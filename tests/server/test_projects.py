@@ -121,13 +121,14 @@ def projects(tmp_path_factory):
         yield cluster, made["ann"], made["bob"]
 
 
-@pytest.fixture(scope="module", params=["default", "pool"])
+@pytest.fixture(scope="module", params=["default", pytest.param("pool", marks=pytest.mark.slow)])
 def group(request, projects):
     if request.param == "pool":
         projects[0].add_worker(group="pool", executor="processes", max_tasks=2)
     return request.param
 
 
+@pytest.mark.slow
 def test_two_projects_run_their_own_modules_at_the_same_time(projects, group, tmp_path):
     _, ann, bob = projects
     first, second = str(tmp_path / "first"), str(tmp_path / "second")
@@ -221,6 +222,7 @@ def test_an_edit_of_a_module_that_only_tasks_import_reaches_the_next_run(project
         bob.write("bob")
 
 
+@pytest.mark.slow
 def test_a_run_that_is_resumed_has_its_code_although_the_file_is_gone(projects, tmp_path):
     cluster, _, bob = projects
     cluster.kill("worker-1")
@@ -233,6 +235,7 @@ def test_a_run_that_is_resumed_has_its_code_although_the_file_is_gone(projects, 
         bob.write("bob")
 
 
+@pytest.mark.slow
 def test_a_crash_in_the_process_of_a_second_project_is_retried(projects, tmp_path):
     _, ann, bob = projects
     for name, project in (("bob", bob), ("ann", ann)):

@@ -45,6 +45,7 @@ def home_with_runs(tmp_path):
     return home
 
 
+@pytest.mark.slow
 def test_the_runs_of_an_earlier_release_are_read_and_retried(home_with_runs, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "input.txt").write_text("12345")
@@ -64,6 +65,7 @@ def test_the_runs_of_an_earlier_release_are_read_and_retried(home_with_runs, tmp
             cluster.shutdown()
 
 
+@pytest.mark.slow
 def test_a_home_of_format_1_is_opened(home):
     with af.Cluster(home=home) as cluster:
         client = cluster.client("me")
@@ -82,6 +84,7 @@ def test_a_home_of_a_newer_format_is_refused(home):
         af.Cluster(home=home)
 
 
+@pytest.mark.slow
 def test_a_home_of_format_1_gets_an_identity_and_keeps_its_values(home):
     values = shared_values(home / "values")
     values.put(("value", 1), "of run-1")

@@ -90,6 +90,7 @@ def cluster(tmp_path_factory):
     made.shutdown()
 
 
+@pytest.mark.slow
 def test_two_programs_have_their_own_folder_and_variables_at_the_same_time(cluster, tmp_path):
     home, gate = str(cluster.home.folder), tmp_path / "gate"
     with (
@@ -104,6 +105,7 @@ def test_two_programs_have_their_own_folder_and_variables_at_the_same_time(clust
     assert [cluster.attach(run).result(timeout=120) for run in runs] == [("trial", "trial"), ("plain", None)]
 
 
+@pytest.mark.slow
 def test_a_run_keeps_what_its_program_had_when_it_was_submitted(cluster, tmp_path, monkeypatch):
     def look(gate):
         while not os.path.exists(gate):
@@ -124,6 +126,7 @@ def test_a_run_keeps_what_its_program_had_when_it_was_submitted(cluster, tmp_pat
     assert len({pid for _, _, pid in seen}) <= 2
 
 
+@pytest.mark.slow
 def test_a_run_whose_folder_is_gone_is_refused_until_it_is_back(cluster, tmp_path):
     cluster.pause("worker-1")
     with contextlib.chdir(stage(tmp_path, "gone").parent / "gone"):
@@ -137,6 +140,7 @@ def test_a_run_whose_folder_is_gone_is_refused_until_it_is_back(cluster, tmp_pat
     assert run.result(timeout=120) == ["data.txt"]
 
 
+@pytest.mark.slow
 def test_a_variable_that_native_code_has_set_does_not_cost_each_worker_another_process(tmp_path):
     os.putenv("SET_BY_A_LIBRARY", "1")
     try:
@@ -162,6 +166,7 @@ def contents(path):
     yield from (zlib.decompress(code) for each in members if (code := code_in(io.BytesIO(each))))
 
 
+@pytest.mark.slow
 def test_variables_outlive_their_program_and_a_restart_in_one_file_that_no_backup_has(tmp_path):
     home, secret, gate = Home(tmp_path / "home"), secrets.token_hex(16), tmp_path / "gate"
     cluster = af.Cluster(home=home.folder, masters=1, workers=1)
@@ -213,6 +218,7 @@ class Environment:
         metadata.rename(self.packages / f"tax_lib-{version}.dist-info")
 
 
+@pytest.mark.slow
 def test_a_run_has_the_package_versions_of_its_program_or_is_refused(cluster, tmp_path):
     environment, cache = Environment(tmp_path / "env"), tmp_path / "cache"
     environment.install(1)

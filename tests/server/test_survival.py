@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 TESTS = Path(__file__).resolve().parents[1]
 PROGRAM = TESTS / "faults" / "processes.py"
 
@@ -47,6 +49,7 @@ def described(said):
     return "\n".join([*lines, f"counts: {said['counts']}", f"evidence: {said['evidence']}"])
 
 
+@pytest.mark.smoke
 @pytest.mark.timeout(900)
 def test_a_cluster_keeps_its_promises():
     """`wipe` changes the members too. Each of the other events, and the bucket, costs another start of a cluster."""
@@ -69,7 +72,6 @@ def test_a_cluster_keeps_its_promises_under_every_fault(kind):
     assert said["ok"], described(said)
 
 
-@pytest.mark.plants_faults
 def test_commands_that_take_effect_twice_are_found():
     """A master forgets which commands of a client it has applied; that shows when an answer is lost and one asks again."""
     for seed in range(8):
@@ -87,7 +89,6 @@ def test_commands_that_take_effect_twice_are_found():
     shutil.rmtree(evidence)
 
 
-@pytest.mark.plants_faults
 def test_masters_that_forget_are_found():
     said = tried("--kind", "processes", "--seconds", 4, "--seed", 7, "--faults", "amnesia")
     assert {"no acknowledged write lost", "no acknowledged run lost"} <= set(broken(said)), described(said)
@@ -98,7 +99,6 @@ def test_masters_that_forget_are_found():
     ("planted", "promise"),
     [("no_sync", "no acknowledged run lost"), ("swap", "results are those of the functions")],
 )
-@pytest.mark.plants_faults
 def test_values_that_are_not_synced_or_are_swapped_are_found(planted, promise):
     said = tried("--seconds", 4, "--seed", 3, "--faults", planted)
     assert promise in broken(said), described(said)

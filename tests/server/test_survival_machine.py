@@ -132,6 +132,7 @@ af.Cluster(1, 1, home="clusters/etl").shutdown()
 """
 
 
+@pytest.mark.slow
 def test_a_new_home_survives_a_power_cut_and_a_clock_that_is_set_back(machine, run):
     machine.set_clock(14 * 3600)
     run(FOUNDING)

@@ -8,6 +8,7 @@ import time
 
 import psutil
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow._util.system import janitor
@@ -59,6 +60,7 @@ def die_at_first(notes, source=START):
     os.kill(os.getpid(), signal.SIGKILL)
 
 
+@pytest.mark.slow
 def test_at_a_home_they_end_before_the_retry_and_when_the_worker_is_killed_or_shut_down(tmp_path):
     with af.Cluster(home=tmp_path / "home", masters=1, workers=1) as cluster:
         try:
@@ -74,6 +76,7 @@ def test_at_a_home_they_end_before_the_retry_and_when_the_worker_is_killed_or_sh
     await_end(pids)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_in_a_pool_they_end_before_the_retry(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
@@ -96,7 +99,7 @@ input()
 }
 
 
-@pytest.mark.parametrize("what", KILLED)
+@pytest.mark.parametrize("what", with_slow(KILLED, "kernel"))
 def test_they_end_with_a_killed_program_and_others_of_its_process_group_go_on(what):
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with (

@@ -96,6 +96,7 @@ def test_a_variable_that_the_program_sets_after_a_task_has_stays(home, monkeypat
         assert call(home, expression="os.environ.get('AF_BOTH')") == "1"
 
 
+@pytest.mark.slow
 def test_what_an_initializer_sets_up_stays_when_the_program_changes_a_variable(tmp_path, monkeypatch):
     options = {"home": tmp_path / "home", "initializer": exec, "initargs": (SET_UP, {})}
     with af.Cluster(masters=1, workers=1, max_tasks=1, **options) as cluster:
@@ -132,6 +133,7 @@ def test_a_temporary_change_during_the_set_up_of_another_thread_does_not_come_ba
     assert call(worker, expression="os.getcwd(), os.getenv('AF_BRIEF')") == (folder, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_what_the_import_of_a_module_of_the_program_sets_up_stays(home, executor, tmp_path, monkeypatch):
     name = f"sets_up_{executor}"

@@ -359,7 +359,7 @@ async def never_waits(self, msg, ctx):
         (sleeps_backwards, "seconds=-1 is not a time to wait"),
         (has_a_bad_timeout, "timeout='soon' is not a time to wait"),
         (replies_to_a_pair, "takes a ctx.request"),
-        (spins, "spins did not return"),
+        pytest.param(spins, "spins did not return", marks=pytest.mark.slow),
         (never_waits, "without waiting for a reply or a timer"),
     ],
 )

@@ -171,6 +171,7 @@ def test_a_class_without_source_is_stopped_too():
     assert "on_local did not return" in first_line(run(space["Typed"]))
 
 
+@pytest.mark.slow
 def test_replays_stop_at_once_and_have_the_same_history():
     class Patient(Sends):
         callback_seconds = 0.5
@@ -183,6 +184,7 @@ def test_replays_stop_at_once_and_have_the_same_history():
     assert time.thread_time() - began < Patient.callback_seconds
 
 
+@pytest.mark.slow
 def test_a_slow_pass_through_a_loop_that_was_stopped_later_is_replayed_whole():
     class Works(Node):
         callback_seconds = 0.4
@@ -198,6 +200,7 @@ def test_a_slow_pass_through_a_loop_that_was_stopped_later_is_replayed_whole():
     assert sim.prove_deterministic(process=False)
 
 
+@pytest.mark.slow
 def test_explore_reports_it_as_a_counterexample_that_replays():
     class Patient(Spins):
         callback_seconds = 0.3
@@ -227,6 +230,7 @@ def test_the_seconds_of_explore_include_sleep():
     assert len(calls) < 1000
 
 
+@pytest.mark.slow
 def test_a_sweep_waits_for_the_limit_once():
     class Patient(Spins):
         callback_seconds = 0.3
@@ -284,6 +288,7 @@ def test_a_loop_that_fills_the_memory_is_stopped_before_its_time_and_its_data_is
 # --- what is not stopped --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_the_limit_is_for_one_callback_and_a_class_can_lift_it():
     class Busy(Node):
         callback_seconds = 0.1
@@ -400,6 +405,7 @@ print(gc.isenabled() and gc.get_threshold()[0] == 1)
 """
 
 
+@pytest.mark.slow
 def test_a_garbage_collection_that_lets_the_sampled_thread_go_on_does_not_crash_python():
     done = subprocess.run(
         [sys.executable, "-c", SWITCHES_IN_COLLECTIONS],

@@ -73,6 +73,7 @@ def made_again(line):
     return done.stderr
 
 
+@pytest.mark.slow
 def test_the_line_of_a_long_run_makes_it_again_in_another_process():
     sim = forgetful()
     sim.run_until(lambda s: s.leader)
@@ -123,6 +124,7 @@ def test_a_judged_simulation_stops_where_a_promise_is_broken(careless):
     assert sim.now < 10
 
 
+@pytest.mark.slow
 def test_shrink_finds_the_faults_that_matter(careless):
     sim = plagued("partition,loss,delay,pause,crash")
     verdict = sim.check()

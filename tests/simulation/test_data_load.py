@@ -26,6 +26,7 @@ def under_faults(seed, seconds=15):
     return sim
 
 
+@pytest.mark.slow
 def test_every_run_ends_with_the_values_of_a_plain_loop():
     runs = []
     for seed in range(4):

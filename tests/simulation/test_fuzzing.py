@@ -52,6 +52,7 @@ def test_seeds_draw_clusters_of_every_kind():
     assert len({spec.compact_after for spec in drawn}) > 2
 
 
+@pytest.mark.slow
 def test_drawn_clusters_install_snapshots():
     kinds = {record.kind for seed in range(12) for record in fuzzed(seed, seconds=12).trace}
     assert {"snapshot", "compact"} <= kinds
@@ -82,6 +83,7 @@ def test_a_sweep_has_a_row_a_seed_in_their_order():
     assert table.leader_s.between(0.1, 1).all()
 
 
+@pytest.mark.slow
 def test_processes_give_the_same_rows_and_do_not_run_the_script_again(tmp_path, monkeypatch):
     script = tmp_path / "script.py"
     script.write_text("raise SystemExit('run again')")
@@ -152,7 +154,7 @@ def cost(sim):
     return {"delays": request.delays, "sent": request.messages}
 
 
-@pytest.mark.parametrize("processes", [1, 2])
+@pytest.mark.parametrize("processes", [1, pytest.param(2, marks=pytest.mark.slow)])
 def test_what_a_sweep_measures_becomes_columns(processes):
     table = af.sweep(ask_all, range(3), measure=cost, processes=processes)
     assert list(table.delays) == [2, 2, 2]

@@ -89,6 +89,7 @@ def run(*command, cwd=None):
     assert not done.returncode, done.stderr[-2000:]
 
 
+@pytest.mark.slow
 def test_simulations_judges_exploration_and_pictures_need_no_threads_sockets_and_processes():
     tables = "assert len(sim.frames.nodes()) == 3\nassert not tried, tried"
     run(sys.executable, "-c", BROWSER + FORBIDDEN + LESSON + tables)
@@ -108,6 +109,7 @@ else:
     run(sys.executable, "-c", BROWSER + program)
 
 
+@pytest.mark.slow
 def test_the_same_runs_in_pyodide(tmp_path):
     """With those of its packages that the registries have: pandas is not among them."""
     if shutil.which("npm") is None:

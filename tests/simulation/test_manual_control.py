@@ -168,6 +168,7 @@ def test_a_request_waits_for_some_seconds(elected, timeout):
         sim.request("c", "get", "x", timeout=timeout)
 
 
+@pytest.mark.slow
 def test_a_client_that_stands_still_gives_no_answer(elected):
     sim = elected()
     client = sim.client("c")
@@ -211,6 +212,7 @@ def test_only_stable_values_survive_a_crash(counter):
     assert sim.node("a").heard == 0
 
 
+@pytest.mark.slow
 def test_every_fault_works_for_nodes_of_ones_own(counter):
     sim = af.Simulation(nodes=dict.fromkeys("abc", counter), seed=1)
     sim.nemesis("crash,partition,one_way,loss,delay,duplicate,reorder,pause,skew,slow_disk", until=60)

@@ -158,7 +158,11 @@ def observes_and_corrupts(sim):
     ("solution", "hint"),
     [
         (Ring, ""),
-        (Stubborn, "within 15 s of t=21 s, when the scenario changed 'x' of n3: a counter is above 4"),
+        pytest.param(
+            Stubborn,
+            "within 15 s of t=21 s, when the scenario changed 'x' of n3: a counter is above 4",
+            marks=pytest.mark.slow,
+        ),
     ],
 )
 def test_a_planned_corruption_restarts_the_deadline_and_an_observer_does_not(solution, hint):
@@ -169,11 +173,13 @@ def test_a_planned_corruption_restarts_the_deadline_and_an_observer_does_not(sol
     assert hint in table.hint[0]
 
 
+@pytest.mark.slow
 def test_a_solution_that_cannot_be_replayed_is_graded_as_it_runs():
     assert "could not be repeated" in scenario(observes_and_corrupts, Unseeded).check(one_token).explanation
     assert graded(functools.partial(scenario, observes_and_corrupts), Unseeded).hint[0] == ""
 
 
+@pytest.mark.slow
 def test_a_corrupted_run_can_be_rewound_to_a_checkpoint():
     sim = scenario(observes_and_corrupts).run_for(300)
     assert sim.rewind(to=330).rewind(to=320).check(one_token)

@@ -251,6 +251,7 @@ class Loop:
         ctx.reply(msg)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "move",
     [
@@ -269,6 +270,7 @@ def test_a_message_that_leads_to_itself_at_once_is_an_error_that_names_it(move):
     assert sim.check().is_violated
 
 
+@pytest.mark.slow
 def test_two_nodes_that_answer_each_other_in_no_time_are_named():
     sim = two(Loop, network=Network(latency_ms=0))
     sim.tell("a", "other")

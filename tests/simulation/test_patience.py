@@ -30,6 +30,7 @@ def boom():
     raise ValueError("boom")
 
 
+@pytest.mark.slow
 def test_tasks_that_take_days_are_waited_for(calm):
     flow = af.Workflow("slow")
     flow.add(abs, flow.add(abs, -7, duration=2 * DAY), id="last", duration=3 * DAY)
@@ -38,6 +39,7 @@ def test_tasks_that_take_days_are_waited_for(calm):
     assert calm.now - began == pytest.approx(5 * DAY, abs=60)
 
 
+@pytest.mark.slow
 def test_a_back_off_of_days_is_waited_for(calm):
     run = calm.submit(boom, retries=1, backoff=af.Backoff(base_secs=DAY, max_secs=2 * DAY))
     run.wait()
@@ -45,11 +47,13 @@ def test_a_back_off_of_days_is_waited_for(calm):
     assert calm.now > DAY
 
 
+@pytest.mark.slow
 def test_help_that_is_scripted_for_later_is_waited_for(sim):
     sim.at(sim.now + 7200, lambda s: s.add_worker("gpu"))
     assert sim.submit(int, group="gpu").wait().ok
 
 
+@pytest.mark.slow
 def test_what_can_never_happen_is_given_up_and_the_reason_said(sim):
     run = sim.submit(int, group="gpu")
     began = sim.now
@@ -95,6 +99,7 @@ def test_a_timeout_that_passes_says_why(sim):
 # --- tasks that sleep -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_task_that_sleeps_takes_virtual_time_and_no_real_time(calm):
     flow = af.Workflow("sleepers")
     long = flow.add(time.sleep, DAY, id="long")
@@ -111,7 +116,7 @@ def test_a_task_that_sleeps_takes_virtual_time_and_no_real_time(calm):
     assert run.result("long") is None
 
 
-@pytest.mark.parametrize("scale", [1.0, 0.01, 3])
+@pytest.mark.parametrize("scale", [1.0, 0.01, pytest.param(3, marks=pytest.mark.slow)])
 def test_a_recorded_workflow_takes_its_seconds_times_the_scale(sim, scale):
     tasks = [{"id": f"t{i}", "parents": [f"t{i - 1}"] if i else []} for i in range(5)]
     recorded = [{"id": f"t{i}", "runtimeInSeconds": 100.0 * i} for i in range(5)]

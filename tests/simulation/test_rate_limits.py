@@ -85,6 +85,7 @@ def test_a_slow_call_among_quick_ones_counts_until_it_has_ended(sim):
     assert busiest(tries.finished_s.tolist(), 1.0) == 2
 
 
+@pytest.mark.slow
 def test_chunks_late_maps_and_returned_workflows_count_call_by_call(sim):
     def grow():
         inner = af.Workflow("inner")
@@ -169,6 +170,7 @@ def test_waiting_tasks_share_slots_only_when_asked(sim):
     ]
 
 
+@pytest.mark.slow
 def test_apply_and_imap_take_both_options(sim):
     began = sim.now
     table = sim.apply(call, af.grid(x=range(4)), chunksize=4, rate_limit="2/min").wait().table()

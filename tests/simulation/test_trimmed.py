@@ -44,6 +44,7 @@ def unknown(verdict):
     return True
 
 
+@pytest.mark.slow
 @given(SEEDS, PLACES, st.booleans())
 def test_judges_of_raft_neither_blame_nor_praise_what_they_did_not_see(seed, place, told_voters):
     sim = honest(seed)

@@ -88,7 +88,7 @@ def fresh():
         yield cluster
 
 
-@pytest.fixture(params=["kernel", "home"])
+@pytest.fixture(params=["kernel", pytest.param("home", marks=pytest.mark.slow)])
 def fresh_anywhere(request, tmp_path):
     """A new cluster of each kind for each test."""
     with af.Cluster(masters=3, workers=2, home=None if request.param == "kernel" else tmp_path) as cluster:

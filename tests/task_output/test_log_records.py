@@ -167,6 +167,7 @@ def test_recorded_warnings_come_from_other_processes_too(runner, ends):
     assert [str(each.message) for each in seen] == ["look"]
 
 
+@pytest.mark.slow
 def test_very_many_records_are_cut_off_with_a_word(ends, etl):
     pool = ProcessPoolExecutor(1, mp_context=get_context("spawn"))
     runner = ExecutorRunner("w1", pool, 1, owns=True)
@@ -201,6 +202,7 @@ def process_state():
     )
 
 
+@pytest.mark.slow
 def test_tasks_get_the_programs_settings_and_leave_a_borrowed_process_as_it_was(etl, monkeypatch):
     pd, _ = pytest.importorskip("pandas"), pytest.importorskip("tqdm")
     monkeypatch.setattr(pd.DataFrame, "progress_apply", None, raising=False)  # the sign of `tqdm.pandas()`

@@ -43,6 +43,7 @@ with af.Cluster(masters=1, workers=1, max_tasks=1, **where) as cluster:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["threads", "processes", "pool", "home"])
 def test_each_distinct_warning_that_the_filters_allow_is_shown_once_before_the_wait_ends(kind, tmp_path):
     done = subprocess.run(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import tracemalloc
 
 import msgspec
+import pytest
 from hypothesis import given, reject, settings
 from hypothesis import strategies as st
 
@@ -107,6 +108,7 @@ def test_every_message_comes_back(message):
     assert CODEC.type_of(data) is type(message)
 
 
+@pytest.mark.slow
 @given(messages, st.randoms(use_true_random=False))
 @settings(max_examples=150, deadline=None)
 def test_damaged_messages_are_refused_or_are_others_of_their_type(message, rng):
@@ -116,6 +118,7 @@ def test_damaged_messages_are_refused_or_are_others_of_their_type(message, rng):
         assert found is None or type(found) is type(message)
 
 
+@pytest.mark.slow
 @given(st.integers(0, len(TYPES) + 1), st.binary(max_size=200))
 @settings(max_examples=1500, deadline=None)
 def test_random_bytes_are_refused_or_are_a_message(number, rest):

@@ -124,6 +124,8 @@ def files_with(text):
     return {each for each in Path().rglob("*") if each.is_file() and text.encode() in each.read_bytes()}
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.usefixtures("service")
 def test_a_key_stays_in_the_home_and_restored_errors_are_caught_by_their_classes(play):
     with af.Cluster(masters=1, workers=1, home="etl") as cluster:

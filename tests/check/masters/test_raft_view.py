@@ -42,6 +42,7 @@ def writes_of(steps):
         yield write
 
 
+@pytest.mark.slow
 @given(STEPS, st.floats(0, 1), st.booleans())
 @settings(max_examples=500)
 def test_a_log_of_which_the_beginning_was_not_seen_holds_nothing_else_and_reaches_no_less_far(

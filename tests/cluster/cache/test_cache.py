@@ -524,6 +524,7 @@ def source_of(program):
     return "\n".join(lines)
 
 
+@pytest.mark.slow
 @settings(max_examples=8, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(
     programs,

@@ -80,7 +80,7 @@ def test_a_result_expires_however_often_it_is_read_and_is_then_replaced(tmp_path
         assert calls_after(1000) == []
 
 
-@pytest.mark.parametrize("kind", ["threads", "home"])
+@pytest.mark.parametrize("kind", ["threads", pytest.param("home", marks=pytest.mark.slow)])
 def test_workers_apply_max_age_and_explain_says_so(tmp_path, monkeypatch, kind):
     book = Notebook(tmp_path)
     flow = book.restart(SERVICE)["flow"]

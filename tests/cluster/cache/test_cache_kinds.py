@@ -43,7 +43,16 @@ def helpers(tmp_path, monkeypatch):
     del sys.modules["cached_helpers"]
 
 
-@pytest.fixture(params=["threads", "processes", "thread pool", "process pool", "files", "home"])
+@pytest.fixture(
+    params=[
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        "thread pool",
+        pytest.param("process pool", marks=pytest.mark.slow),
+        pytest.param("files", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ]
+)
 def cluster(request, tmp_path, helpers):
     pools = {
         "thread pool": lambda: ThreadPoolExecutor(2),

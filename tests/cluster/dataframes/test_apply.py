@@ -192,6 +192,7 @@ def frames(draw):
     return frame.set_index([column(each) for each in levels]) if levels else frame
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(frames(), st.sampled_from([None, 1, 3]), st.sampled_from([dict, pd.Series]))
 def test_the_table_agrees_with_dataframe_apply(rows, chunksize, kind):

@@ -58,6 +58,7 @@ def applied(fn, rows, **options):
 # --- Rows and values ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(frames(), st.sampled_from([["a"], ["a", "n"], ["a", "b", "n"]]), st.sampled_from([None, 2]))
 def test_a_function_gets_the_rows_that_pandas_gives_it(frame, columns, chunksize):
@@ -206,7 +207,7 @@ def test_what_apply_cannot_do_is_refused_with_the_code_to_write(sim, rows, optio
         sim.apply(lambda row, k: 0, rows, **({"args": (1,), **options} if options else {}))
 
 
-@pytest.mark.parametrize("count", [10, 10_000])
+@pytest.mark.parametrize("count", [10, pytest.param(10_000, marks=pytest.mark.slow)])
 def test_every_reader_reports_single_rows_however_many_there_are(count, tmp_path):
     called, mended = [], tmp_path / "mended"
 
@@ -254,6 +255,7 @@ OF_GROUPS = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=80, deadline=None, derandomize=True)
 @given(
     frames(),
@@ -310,6 +312,7 @@ def test_dataframes_of_rows_are_concatenated_next_to_their_inputs():
     assert table.to_csv().split() == [",,n,k", "p,0,2,0", "p,1,2,1", "r,0,1,0"]
 
 
+@pytest.mark.slow
 def test_another_program_gets_the_same_tables_at_a_home(at_home):
     runs = [
         at_home.apply(lambda g: g.assign(key=g.name), SALES.groupby("shop", group_keys=False)),

@@ -23,7 +23,14 @@ def story(cluster, key):
     return [(lease.token, lease.holder.name, lease.ending) for lease in lane.leases]
 
 
-@pytest.mark.parametrize("place", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "place",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_a_forced_release_fences_the_task_and_the_waiter_goes_on(place, tmp_path):
     def hang(folder):
         (folder / "began").touch()

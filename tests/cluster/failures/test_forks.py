@@ -153,6 +153,7 @@ def test_a_child_that_comes_back_from_the_task_that_forked_it_ends_there(cluster
     assert "the child's end" in capfd.readouterr().out
 
 
+@pytest.mark.slow
 def test_the_end_of_a_child_is_an_end_and_leaves_everything_to_the_parent(tmp_path):
     """Out of every `with`, through garbage collection and what is registered for the interpreter's end."""
     program = f"""

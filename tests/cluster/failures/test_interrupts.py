@@ -195,6 +195,7 @@ def interrupt_at_a_new_place(call, seen):
     return len(seen) > before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "scenario", [submitting, retrying, cancelling, releasing, streaming, completing, executing]
 )

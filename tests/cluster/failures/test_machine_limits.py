@@ -53,6 +53,7 @@ def output_of(tmp_path, program):
         return process.communicate(timeout=180)[0].strip()
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux enforces RLIMIT_DATA on all memory")
 @pytest.mark.skipif(
     bool(sysconfig.get_config_var("Py_GIL_DISABLED")), reason="it reserves 1 GB when it starts"
@@ -71,6 +72,7 @@ def test_live_values_of_three_times_the_memory_are_spilled(tmp_path, settings, p
     assert not os.listdir(tmp_path)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="other allocators are left alone")
 @pytest.mark.parametrize("make", ["np.ones(10_000)", "pa.repeat(1.0, 10_000)"])
 def test_the_memory_of_a_released_run_goes_back_to_the_system(tmp_path, make):
@@ -94,6 +96,7 @@ def test_the_memory_of_a_released_run_goes_back_to_the_system(tmp_path, make):
     assert int(output_of(tmp_path, program)) > 120e6
 
 
+@pytest.mark.slow
 def test_a_full_disk_gives_an_error_that_says_what_to_do_and_the_cluster_goes_on(tmp_path):
     program = """
         resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
@@ -109,6 +112,7 @@ def test_a_full_disk_gives_an_error_that_says_what_to_do_and_the_cluster_goes_on
     assert said.endswith("42")
 
 
+@pytest.mark.slow
 def test_processes_pass_values_through_their_pipes_when_the_disk_is_full(tmp_path):
     program = """
         resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
@@ -118,6 +122,7 @@ def test_processes_pass_values_through_their_pipes_when_the_disk_is_full(tmp_pat
     assert output_of(tmp_path, program) == "4.0"
 
 
+@pytest.mark.slow
 def test_a_killed_program_leaves_no_process_and_no_file(tmp_path):
     program = """
         def hold_the_gil():
@@ -204,6 +209,7 @@ def test_chains_keep_as_few_values_alive_however_many_there_are(count):
     assert 0 < most <= 12
 
 
+@pytest.mark.slow
 def test_by_default_there_is_one_process_for_each_core_and_its_libraries_use_one_thread(monkeypatch):
     for name in THREAD_VARIABLES:
         monkeypatch.delenv(name, raising=False)

@@ -92,6 +92,8 @@ def simulate_many(seeds):
     return [(seed, simulate(seed)) for seed in seeds]
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.timeout(1800)
 def test_a_thousand_killed_leaders_lose_nothing(request):
     """In CI a spread of the seeds; all of them with --long."""
@@ -124,6 +126,7 @@ def test_a_thousand_killed_leaders_lose_nothing(request):
     assert simulate(50)["digest"] == digests[50]
 
 
+@pytest.mark.slow
 def test_one_seed_is_one_history_whatever_the_hash_seed():
     code = (
         "import importlib.util\n"

@@ -8,7 +8,13 @@ import agentflow as af
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.ids import CLIENT
 
-FAULTS = ["request lost", "reply lost", "request late", "reply late", "client paused"]
+FAULTS = [
+    "request lost",
+    "reply lost",
+    "request late",
+    "reply late",
+    pytest.param("client paused", marks=pytest.mark.slow),
+]
 
 
 def time_out(sim, fault, command):

@@ -99,6 +99,7 @@ def attempts(run):
     return list(run.frames.attempts().task)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("keep", [None, False, ["fit"]])
 @pytest.mark.parametrize("error", [ValueError(), af.NotYet(), af.TaskSkipped("not today")])
 def test_a_reader_that_did_not_complete_keeps_its_inputs(sim, keep, error):
@@ -410,7 +411,14 @@ def test_the_freed_results_of_maps_that_expand_at_run_time_are_recomputed(sim):
         assert [each.number for each in run.result(doubled)] == [0, 2, 4, 6, 8, 10]
 
 
-@pytest.mark.parametrize("where", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "where",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_real_workers_recompute_results_that_are_read_during_and_after_the_run(where, tmp_path):
     flow, size = af.Workflow("bytes"), 8_000_000
     made = [flow.add(bytes.upper, flow.add(bytes, size + i)) for i in range(12)]
@@ -437,7 +445,14 @@ def closed_run(flow, **options):
             cluster.shutdown()
 
 
-@pytest.mark.parametrize("where", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "where",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_after_closing_a_freed_result_is_recomputed_and_kept_without_its_ancestors(where, tmp_path):
     flow, size = af.Workflow("bytes"), 8_000_000
     made = [flow.add(bytes.upper, flow.add(bytes, size + i)) for i in range(6)]
@@ -506,6 +521,7 @@ def test_a_result_that_cannot_be_recomputed_after_closing_says_why_and_leaves_th
         assert run.result("last").number == 14
 
 
+@pytest.mark.slow
 def test_reading_after_closing_does_not_bring_back_a_deleted_folder_of_results(tmp_path):
     flow = af.Workflow("bytes")
     flow.map(len, flow.map(bytes, [8_000_000] * 10))

@@ -48,6 +48,7 @@ def contents(home):
         return list(cluster.runs), sum(each.stat().st_size // MB for each in home.folder.glob("values/*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("call", [(bytes, MB), (len, bytes(MB))], ids=["results", "arguments"])
 def test_keep_bytes_holds_for_earlier_and_later_programs(home, call):
     runs = [night(home, call) for _ in range(3)]
@@ -76,6 +77,7 @@ def test_a_run_stays_for_as_long_as_another_program_has_it_attached(home):
         until(lambda: contents(home) == ([latest], 1))
 
 
+@pytest.mark.slow
 def test_an_open_program_does_not_free_its_run_while_another_has_it_attached(home):
     with af.Cluster(home=home, keep_bytes=0) as owner:
 
@@ -113,6 +115,7 @@ def test_unfinished_runs_and_the_values_that_other_runs_took_stay(home):
     assert contents(home) == ([], 0)
 
 
+@pytest.mark.slow
 def test_the_command_deletes_what_exceeds_any_limit(home, capsys):
     runs = [night(home) for _ in range(3)]
     prune(home, keep_runs=2, is_dry=True)
@@ -125,6 +128,7 @@ def test_the_command_deletes_what_exceeds_any_limit(home, capsys):
     assert contents(home) == ([], 0)
 
 
+@pytest.mark.slow
 def test_the_command_prunes_a_stopped_home_and_shrinks_its_disks_without_running_a_task(tmp_path):
     with af.Cluster(masters=3, workers=1, home=tmp_path) as cluster:
         home = cluster.home
@@ -143,6 +147,7 @@ def test_the_command_prunes_a_stopped_home_and_shrinks_its_disks_without_running
         assert cluster.attach(unfinished).result(timeout=SOON) == 1
 
 
+@pytest.mark.slow
 def test_a_program_that_opens_a_stopped_home_while_it_is_pruned_keeps_it_running(tmp_path, monkeypatch):
     af.Cluster(masters=1, workers=1, home=tmp_path).shutdown()
     opened = []

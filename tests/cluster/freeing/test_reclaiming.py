@@ -44,6 +44,7 @@ def test_a_released_map_keeps_only_its_workflow_and_nothing_once_it_is_dropped(c
         until(lambda: flow() is None and objects_per_item() < 0.5)
 
 
+@pytest.mark.slow
 def test_a_released_map_can_still_be_inspected_and_submitted_again(cluster):
     run = cluster.map(abs, [-1] * ITEMS).wait(SOON)
     order = list(run.as_completed())

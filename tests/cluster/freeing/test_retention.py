@@ -134,6 +134,7 @@ def test_a_chain_of_runs_keeps_its_last_links_only(small):
     assert kept_mb(small) <= 6
 
 
+@pytest.mark.slow
 def test_tables_of_old_runs_are_dropped_and_idempotency_keys_with_them(small):
     for number in range(200):
         small.submit(abs, number, idempotency_key=f"k{number}").result(timeout=SOON)
@@ -147,6 +148,7 @@ def test_tables_of_old_runs_are_dropped_and_idempotency_keys_with_them(small):
         small.attach("run-1")
 
 
+@pytest.mark.slow
 def test_runs_that_are_collected_while_locks_are_held_block_nobody(small):
     class Circle:
         """Keeps a run until the collector comes, at whatever moment that is."""

@@ -56,6 +56,7 @@ def last_run(cluster):
     return cluster.attach(list(cluster.runs)[-1])
 
 
+@pytest.mark.slow
 def test_results_equal_those_of_dask(anywhere):
     for name, job in JOBS.items():
         with dask.config.set(scheduler="sync"):
@@ -93,6 +94,7 @@ def test_tasks_on_threads_share_their_inputs(cluster):
     assert dask.compute(dask.delayed(id)(passed), scheduler=cluster.as_dask()) == (id(mine),)
 
 
+@pytest.mark.slow
 def test_a_long_fused_chain_is_computed(cluster):
     x = da.zeros(2)
     for _ in range(600):
@@ -189,6 +191,7 @@ with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
 """
 
 
+@pytest.mark.slow
 def test_a_worker_that_imports_dask_while_it_loads_a_large_argument_keeps_collecting_garbage():
     output = subprocess.check_output([sys.executable, "-c", SLICES_AN_ARGUMENT], text=True, timeout=2 * SOON)
     assert output == "(3, True)\n"

@@ -71,6 +71,7 @@ def test_one_call_that_cannot_be_made_fails_alone(live):
         assert right.result(SOON) == 1
 
 
+@pytest.mark.slow
 def test_a_call_that_cannot_be_sent_to_another_process_fails_alone(at_home):
     with at_home.as_executor() as pool:
         futures = [pool.submit(abs, each) for each in (-1, threading.Lock(), -2, -3)]
@@ -303,6 +304,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_program_exits_only_when_its_calls_have_finished(tmp_path):
     ended = subprocess.run(
         [sys.executable, "-c", PROGRAM, tmp_path], capture_output=True, text=True, timeout=SOON, check=False

@@ -304,6 +304,7 @@ def test_calls_survive_the_loss_of_a_worker_and_of_the_leader(sim):
     assert "LOST" in set(sim.frames.attempts().state)
 
 
+@pytest.mark.slow
 def test_a_call_whose_process_is_killed_runs_again(tmp_path):
     def die_once(mark):
         if not mark.exists():
@@ -315,6 +316,7 @@ def test_a_call_whose_process_is_killed_runs_again(tmp_path):
         assert Parallel()([delayed(die_once)(tmp_path / "mark")]) == ["done"]
 
 
+@pytest.mark.slow
 def test_a_simulation_without_workers_does_not_wait_forever(sim):
     with sim.as_joblib(group="gpu"), pytest.raises(af.TimedOut, match="gpu"):
         Parallel()([delayed(abs)(1)])

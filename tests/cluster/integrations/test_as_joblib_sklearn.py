@@ -139,6 +139,7 @@ with af.Cluster(masters=1, workers=1, max_tasks=1, cache=f"{FOLDER}/cache") as c
 """
 
 
+@pytest.mark.slow
 def test_a_killed_search_resumes_in_a_new_program(tmp_path):
     book = Notebook(tmp_path)
     (tmp_path / "die").touch()
@@ -158,7 +159,11 @@ def test_a_killed_search_resumes_in_a_new_program(tmp_path):
         ({"ACTION": "ACTION = 'always'"}, ""),
         ({"ACTION": "ACTION = 'error'"}, "11223344"),
         ({"X": "X = np.arange(1.0, 9.0).reshape(-1, 1)"}, "11223344"),
-        ({"scorer": "def scorer(model, X, y): return float(np.sum((X[:, 0] > model.at) == y))"}, "11223344"),
+        pytest.param(
+            {"scorer": "def scorer(model, X, y): return float(np.sum((X[:, 0] > model.at) == y))"},
+            "11223344",
+            marks=pytest.mark.slow,
+        ),
     ],
 )
 def test_only_the_fits_that_an_edit_can_change_run_again(tmp_path, edit, fitted):
@@ -169,6 +174,7 @@ def test_only_the_fits_that_an_edit_can_change_run_again(tmp_path, edit, fitted)
     assert book.calls() == list(fitted)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("imports", ["joblib", "os"], ids=["joblib first", "cluster first"])
 def test_joblib_and_a_cluster_of_processes_each_use_their_own_copy_of_loky(imports):
     program = f"""

@@ -21,6 +21,7 @@ import matplotlib
 import numpy as np
 import pandas as pd
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.cluster.run_check import progress
@@ -75,6 +76,7 @@ def test_a_pass_says_how_many_of_how_many_calls_were_repeated(everywhere):
     assert verdict.facts == {"calls": 30, "repeated": 20, "different": [], "unknown": []}
 
 
+@pytest.mark.slow
 def test_a_setting_that_processes_lack_is_shown_with_the_input_both_values_and_the_remedy(cluster, to_sunday):
     to_sunday()
     verdict = cluster.map(first_week, [2001], executor="processes").check()
@@ -89,6 +91,7 @@ def test_a_setting_that_processes_lack_is_shown_with_the_input_both_values_and_t
     assert cluster.map(first_week, YEARS).check()
 
 
+@pytest.mark.slow
 def test_the_initializer_that_it_advises_makes_the_check_pass(to_sunday):
     to_sunday()
     setup = {"initializer": calendar.setfirstweekday, "initargs": [calendar.SUNDAY]}
@@ -98,6 +101,7 @@ def test_the_initializer_that_it_advises_makes_the_check_pass(to_sunday):
         }
 
 
+@pytest.mark.slow
 def test_each_result_of_a_map_that_moves_is_put_down_to_where_it_ran(cluster, moves_to_processes):
     run = cluster.map(lambda _: os.getpid(), range(40), executor="auto")
     elsewhere = [task for task, pid in run.results().items() if pid != os.getpid()]
@@ -148,6 +152,7 @@ def test_a_stale_result_of_an_earlier_run_is_found(cluster, to_sunday, is_dynami
     assert "without reuse=" in str(verdict)
 
 
+@pytest.mark.slow
 def test_a_worker_of_a_home_is_named_also_to_a_program_that_attaches_the_run(at_home, to_sunday):
     to_sunday()
     run = at_home.map(first_week, YEARS).wait()
@@ -187,6 +192,7 @@ def plan(year):
     return flow
 
 
+@pytest.mark.slow
 def test_a_returned_workflow_is_compared_and_so_are_its_tasks(cluster, to_sunday):
     to_sunday()
     verdict = cluster.map(plan, [2000, 2001]).check(None)
@@ -226,6 +232,7 @@ def test_the_sample_of_a_map_in_chunks_counts_items(cluster, tmp_path):
     assert len((tmp_path / "calls").read_text()) == 1020
 
 
+@pytest.mark.slow
 def test_an_item_of_a_chunk_is_shown_without_what_all_items_share(cluster):
     items = [(page, ("ann", "tiger")) for page in range(4)]
     verdict = cluster.map(lambda item: os.getpid(), items, chunksize=2, executor="processes").check()
@@ -255,7 +262,7 @@ SHARING = {
 
 
 @pytest.mark.filterwarnings("ignore:.*copies")
-@pytest.mark.parametrize("submit", SHARING.values(), ids=SHARING)
+@pytest.mark.parametrize("submit", with_slow(SHARING.values(), SHARING["in processes"]), ids=SHARING)
 def test_calls_that_would_see_each_others_changes_to_an_argument_in_a_loop_differ(cluster, submit):
     verdict = submit(cluster).check()
     assert "1 differs" in repr(verdict)
@@ -280,6 +287,7 @@ def week_of_row(year, api_key):
     return first_week(year)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("chunksize", [None, 2])
 def test_the_rows_of_apply_are_checked_and_shown_without_their_secrets(cluster, to_sunday, chunksize):
     frame = pd.DataFrame({"year": [2001] * 3, "api_key": ["hunter1", "hunter2", "hunter3"]})
@@ -342,7 +350,9 @@ def draw(_):
     return random.random(), np.random.random()
 
 
-@pytest.mark.parametrize("options", [{}, {"chunksize": 4}, {"executor": "processes"}])
+@pytest.mark.parametrize(
+    "options", [{}, {"chunksize": 4}, pytest.param({"executor": "processes"}, marks=pytest.mark.slow)]
+)
 def test_a_random_function_is_unknown_until_it_has_the_seed_that_is_advised(cluster, options):
     verdict = cluster.map(draw, range(30), **options).check()
     assert is_unknown(verdict, "disagrees with itself at result[0]")
@@ -365,13 +375,14 @@ def test_a_rare_random_outcome_is_never_a_violation(cluster):
 
 
 @pytest.mark.parametrize("size", [1, 10])
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 @pytest.mark.filterwarnings("ignore::agentflow.errors.suspect_results.SuspectResults")
 def test_a_counter_never_passes_although_its_first_value_agrees(cluster, executor, size):
     count = cell("ids = iter(range(1000))\ndef count(_): return next(ids)")["count"]
     assert is_unknown(cluster.map(count, range(size), executor=executor).check(), "disagrees with itself")
 
 
+@pytest.mark.slow
 def test_a_difference_is_withdrawn_if_the_function_disagrees_with_itself_on_a_later_input(cluster):
     def read(name):
         return os.getpid() if name == "steady" else os.urandom(8)
@@ -390,6 +401,7 @@ def test_a_function_that_refills_one_object_disagrees_with_itself(cluster):
     assert is_unknown(cluster.map(refill, [1]).check(), "disagrees with itself")
 
 
+@pytest.mark.slow
 def test_a_memo_neither_keeps_a_check_from_passing_nor_hides_a_difference(cluster, to_sunday):
     source = (
         "import calendar, functools\n@functools.cache\ndef week(year): return calendar.monthcalendar(year, 3)"
@@ -399,6 +411,7 @@ def test_a_memo_neither_keeps_a_check_from_passing_nor_hides_a_difference(cluste
     assert cluster.map(cell(source)["week"], YEARS, executor="processes").check().is_violated
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("edit", "words"),
     [
@@ -547,6 +560,7 @@ def test_a_call_that_cannot_be_made_twice_is_no_violation(cluster):
     assert is_unknown(cluster.map(once, [1]).check(), "cannot be made twice")
 
 
+@pytest.mark.slow
 def test_a_call_that_killed_its_process_or_timed_out_is_not_repeated(cluster, gate):
     assert is_unknown(cluster.submit(os._exit, 1, executor="processes").check(), "cannot be repeated")
     assert is_unknown(cluster.submit(gate.passed, timeout=0.01, executor="processes").check(), "a timeout")

@@ -322,7 +322,11 @@ def test_sparse_matrices_are_compared_by_their_elements():
         ("polars", lambda polars, x: polars.DataFrame({"a": [x, NAN, None]})),
         ("pyarrow", lambda pyarrow, x: pyarrow.table({"a": [x, NAN, None]})),
         ("xarray", lambda xarray, x: xarray.DataArray([x, NAN], {"t": [1, 2]})),
-        ("torch", lambda torch, x: torch.tensor([x, NAN], dtype=torch.float64, requires_grad=True) * 1),
+        pytest.param(
+            "torch",
+            lambda torch, x: torch.tensor([x, NAN], dtype=torch.float64, requires_grad=True) * 1,
+            marks=pytest.mark.slow,
+        ),
         (
             "pydantic",
             lambda pydantic, x: pydantic.create_model("Model", a=(float, ...), __module__=__name__)(a=x),

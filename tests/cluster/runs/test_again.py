@@ -98,6 +98,7 @@ def test_a_value_that_was_let_go_is_computed_again_and_stays(everywhere, mended)
     assert run.rerun("b") == "ba"
 
 
+@pytest.mark.slow
 def test_a_value_is_there_again_though_all_news_of_its_task_came_at_once(mended):
     run = af.Simulation(masters=1, workers=1, seed=1).submit(chain(mended), keep=False).wait()
     with pytest.raises(af.ObjectLost, match="was released"):
@@ -117,6 +118,7 @@ def test_a_value_that_was_lost_is_not_said_to_be_released(everywhere):
     assert run.retry(tasks=["pow"]).result() == 8
 
 
+@pytest.mark.slow
 def test_a_retry_survives_the_leader(sim, flaky):
     run = sim.submit(chain(flaky)).wait()
     flaky.mend()
@@ -125,6 +127,7 @@ def test_a_retry_survives_the_leader(sim, flaky):
     assert run.result() == "cba"
 
 
+@pytest.mark.slow
 def test_a_late_map_has_all_its_results_or_none_whatever_its_rule(everywhere, flaky):
     flow = af.Workflow("late")
     made = flow.map(flaky, flow.add(list, "abc"), when="all_done")
@@ -230,6 +233,7 @@ def test_keeping_what_is_not_there_is_refused(everywhere, flaky):
         everywhere.submit(chain(flaky), keep=7)
 
 
+@pytest.mark.slow
 def test_a_value_that_left_the_store_is_computed_again(sim, mended):
     flow = chain(mended)
     flow.add(mended, "d", flow["a"], flow["b"], id="d", duration=5)
@@ -317,6 +321,7 @@ def test_a_map_over_more_items_computes_only_the_new_ones(sim):
     assert sim.map(max, [1, 2], [2, 1], reuse=pairs).wait().frames.attempts().empty
 
 
+@pytest.mark.slow
 def test_what_was_gathered_without_a_failed_task_is_not_taken_over(sim, tmp_path):
     mended = tmp_path / "mended"
 

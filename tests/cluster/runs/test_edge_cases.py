@@ -67,6 +67,7 @@ def test_03_a_diamond_runs_its_top_once(sim):
     assert tops == [1]
 
 
+@pytest.mark.slow
 def test_04_a_fan_of_ten_thousand_out_and_in(live):
     flow = af.Workflow("fan")
     source = flow.add(int, id="source")
@@ -74,6 +75,7 @@ def test_04_a_fan_of_ten_thousand_out_and_in(live):
     assert live.submit(flow).result("sink", timeout=250) == 10_000
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("length", [2_000, pytest.param(10_000, marks=pytest.mark.long)])
 def test_05_a_chain_deeper_than_the_recursion_limit_runs(live, length):
     tasks = [("t0", []), *((f"t{i}", [f"t{i - 1}"]) for i in range(1, length))]
@@ -208,6 +210,7 @@ def test_15_failures_none_one_and_many_stop_only_what_needs_them(sim, failing):
 # --- exceptions and values: 16 to 20 --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_16_an_exception_that_cannot_travel_is_reported_all_the_same(live, processes):
     def bad():
         raise Unpicklable(1, 2)
@@ -225,6 +228,7 @@ def test_17_what_cannot_be_pickled_is_passed_by_reference_among_threads(live):
     assert live.submit(lambda given: (given, lock), lock).result(timeout=SOON) == (lock, lock)
 
 
+@pytest.mark.slow
 def test_17_what_cannot_be_pickled_fails_its_task_among_processes_and_is_named(processes):
     lock = threading.Lock()
     for task, *args in ((lambda given: given, lock), (lambda: lock,), (threading.Lock,)):
@@ -403,6 +407,7 @@ def test_28_an_urgent_task_lends_its_priority_to_what_it_waits_for(narrow):
     assert order_of(run.wait())[:2] == ["low", "urgent"]
 
 
+@pytest.mark.slow
 def test_29_a_retry_waits_behind_and_never_for_ever(narrow):
     """A retry stands back by five seconds a failure, whatever comes after that."""
     narrow.add_worker(max_tasks=1)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 from jupyter_client.manager import start_new_kernel
 from polling import SOON
+from slow_cases import with_slow
 
 PROGRAMS = sorted(Path(__file__).with_name("testdata").glob("like_futures/*.txt"))
 
@@ -28,7 +29,8 @@ CLUSTER = {
 
 # jupyter_client warns that a kernel on loopback speaks TCP.
 pytestmark = pytest.mark.filterwarnings("ignore")
-each_program = pytest.mark.parametrize("program", PROGRAMS, ids=lambda path: path.stem)
+SLOW = [path for path in PROGRAMS if path.stem in ("initializer_processes", "own_class")]
+each_program = pytest.mark.parametrize("program", with_slow(PROGRAMS, *SLOW), ids=lambda path: path.stem)
 
 
 def source(program, pools):
@@ -92,6 +94,7 @@ def write(n):
 """
 
 
+@pytest.mark.slow
 def test_interrupting_a_cell_cancels_its_run_or_gives_the_line_that_does(cell):
     def notes_after(code):
         cell(code)
@@ -105,6 +108,7 @@ def test_interrupting_a_cell_cancels_its_run_or_gives_the_line_that_does(cell):
     cell("go.set(); lab.close()")
 
 
+@pytest.mark.slow
 def test_the_end_of_a_script_reports_dropped_calls_and_unread_failures():
     _, said = script(
         "import agentflow; c = agentflow.Cluster(); c.submit(int, 'x').wait(); c.submit(int, group='none')"

@@ -50,6 +50,7 @@ def note_when_read(run):
     return note_of(caught.value)
 
 
+@pytest.mark.slow
 def test_an_error_that_the_calls_on_threads_did_not_raise_names_the_remedies(cluster, moves_to_processes):
     note = note_when_read(cluster.map(holiday, range(40), executor="auto"))
     assert "no call of holiday() on a thread has raised AttributeError" in note
@@ -57,6 +58,7 @@ def test_an_error_that_the_calls_on_threads_did_not_raise_names_the_remedies(clu
     assert "initializer=" in note
 
 
+@pytest.mark.slow
 def test_an_error_that_a_call_on_a_thread_raised_too_has_no_note(cluster, moves_to_processes):
     run = cluster.map(lambda _: {}[os.getpid()], range(40), executor="auto")
     errors = run.results(errors="return").values()
@@ -64,6 +66,7 @@ def test_an_error_that_a_call_on_a_thread_raised_too_has_no_note(cluster, moves_
     assert not any(map(note_of, errors))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"chunksize": 5}])
 def test_the_first_error_has_a_note_if_no_call_succeeds_in_processes(cluster, options, patient):
     for _ in range(5):
@@ -71,6 +74,7 @@ def test_the_first_error_has_a_note_if_no_call_succeeds_in_processes(cluster, op
         assert "no call of holiday() has succeeded" in note
 
 
+@pytest.mark.slow
 def test_the_note_reaches_single_calls_dynamic_maps_and_later_runs(patient):
     with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
         assert note_when_read(cluster.submit(holiday, 1))
@@ -82,6 +86,7 @@ def test_the_note_reaches_single_calls_dynamic_maps_and_later_runs(patient):
         assert cluster.submit(holiday, 1, executor="threads").result() == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, -7])
 def test_one_bad_input_among_good_ones_has_no_note(cluster, first):
     numbers = range(first, first + 20)
@@ -91,6 +96,7 @@ def test_one_bad_input_among_good_ones_has_no_note(cluster, first):
     assert not note_when_read(cluster.apply(invert, pd.Series(numbers), executor="processes", chunksize=50))
 
 
+@pytest.mark.slow
 def test_a_bad_input_has_no_note_if_the_good_ones_came_from_the_cache(tmp_path):
     with af.Cluster(masters=1, workers=1, executor="processes", cache=tmp_path) as cluster:
         for _ in range(2):
@@ -104,6 +110,7 @@ def test_an_error_on_threads_and_the_death_of_a_process_have_no_note(cluster):
     assert not note_when_read(cluster.submit(os._exit, 1, executor="processes"))
 
 
+@pytest.mark.slow
 def test_a_slow_call_does_not_hold_up_the_error_of_another(cluster, gate):
     passed = gate.passed
     run = cluster.map(lambda number: 1 / number and passed(), [0, 1], executor="processes")

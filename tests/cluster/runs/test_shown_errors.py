@@ -53,7 +53,7 @@ def shown(call):
     raise AssertionError("it did not fail")
 
 
-@pytest.fixture(params=["threads", "processes"])
+@pytest.fixture(params=["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def cluster(request):
     with af.Cluster(masters=1, workers=1, executor=request.param) as made:
         yield made
@@ -98,6 +98,7 @@ def test_errors_that_are_returned_can_be_shown_too(cluster):
     assert len(traceback.format_exception(again)) == len(traceback.format_exception(error))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_a_cell_shows_the_users_lines_alone(executor):
     code = CELLS.format(executor=executor)
@@ -144,6 +145,7 @@ for cell in sys.argv[1:]:
 """
 
 
+@pytest.mark.slow
 def test_a_cell_shows_its_own_line_and_the_error_whatever_its_class():
     """Some errors are Python's too, some speak of a bad run, and some calls do not fit the signature."""
     command = [sys.executable, "-c", FIRST, *WRONG]

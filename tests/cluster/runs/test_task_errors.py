@@ -17,7 +17,7 @@ import pytest
 import agentflow as af
 
 
-@pytest.fixture(params=["threads", "processes"])
+@pytest.fixture(params=["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def cluster(request):
     with af.Cluster(masters=1, workers=1, executor=request.param) as made:
         yield made
@@ -160,6 +160,7 @@ def late(sim):
     return late
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["run", "run in chunks", "run of a run", "map", "computed map", "later step"])
 def test_a_task_that_takes_a_whole_map_raises_the_error_that_a_loop_would(sim, late, way):
     items, flow = [1, 0, "x"], af.Workflow()
@@ -178,6 +179,7 @@ def test_a_task_that_takes_a_whole_map_raises_the_error_that_a_loop_would(sim, l
     assert isinstance(error_of(sim.submit(flow)), ZeroDivisionError)
 
 
+@pytest.mark.slow
 def test_a_task_waits_for_no_earlier_item_that_it_does_not_take_and_for_no_other_input(sim, late):
     flow = af.Workflow()
     items = flow.map(late, [1, 0, "x"])
@@ -187,6 +189,7 @@ def test_a_task_waits_for_no_earlier_item_that_it_does_not_take_and_for_no_other
     assert sim.now < 30
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", ["chunks", "computed items", "returned workflows"])
 def test_a_map_raises_the_error_that_a_loop_would(sim, late, way):
     def in_workflow(number):

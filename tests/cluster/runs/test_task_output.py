@@ -114,6 +114,7 @@ def test_the_last_lines_of_a_failed_task_are_shown_for_each_retry(cluster, capsy
     assert capsys.readouterr().err == first
 
 
+@pytest.mark.slow
 def test_a_crash_keeps_its_output_and_handled_records_are_not_repeated(capsys, caplog):
     def log():
         logging.getLogger("mine").warning("short")

@@ -90,6 +90,7 @@ def test_a_limited_coroutine_that_awaits_itself_finishes_within_its_limit(limit)
     assert service.most <= limit
 
 
+@pytest.mark.slow
 def test_a_limited_function_that_opens_its_own_home_and_waits_for_itself_finishes(tmp_path):
     def crawl(depth):
         with af.Cluster(home=tmp_path) as cluster:

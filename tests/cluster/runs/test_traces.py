@@ -47,6 +47,7 @@ def test_every_trace_runs_to_its_end_on_a_cluster(recorded):
             run.release()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scale", [0, 1.0])
 def test_every_trace_runs_in_virtual_time_within_its_bounds(recorded, scale):
     folder, facts = recorded

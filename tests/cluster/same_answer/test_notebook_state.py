@@ -10,6 +10,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from polling import SOON
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.execution.submission.copied_generators import CopiedGenerator
@@ -160,7 +161,7 @@ DRAWS = {
 }
 
 
-@pytest.mark.parametrize("source", DRAWS.values(), ids=DRAWS)
+@pytest.mark.parametrize("source", with_slow(DRAWS.values(), DRAWS["distribution of SciPy"]), ids=DRAWS)
 def test_tasks_draw_different_numbers_from_a_global_generator(way, source):
     draw = cell(source)["draw"]
     assert len({*way.map(draw, [0] * 5), *way.map(draw, [0] * 5)}) == 10
@@ -302,6 +303,7 @@ def third():
     return str(decimal.Decimal(1) / 3)
 
 
+@pytest.mark.slow
 def test_settings_reach_a_task_with_a_lock_and_the_runs_of_a_schedule():
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         with decimal.localcontext(prec=2):

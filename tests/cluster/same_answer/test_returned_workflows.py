@@ -8,6 +8,7 @@ from polling import SOON
 import agentflow as af
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_each_returned_workflow_is_called_with_its_own_arguments(executor):
     def multiples(factor):

@@ -138,6 +138,7 @@ def test_a_cursor_and_a_generator_with_its_own_connection_stay_on_their_thread(l
         assert list(live.imap(sum, database.execute("values (1), (2)"), buffersize=1)) == [1, 2]
 
 
+@pytest.mark.slow
 def test_an_item_that_cannot_be_pickled_fails_alone(at_home):
     results = at_home.imap(str, [1, threading.Lock(), 3])
     assert next(results) == "1"
@@ -158,6 +159,7 @@ def test_bad_arguments_are_refused_by_the_call_itself(sim):
 # --- Resources ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_long_stream_holds_only_its_buffer_in_the_masters_the_store_and_the_list_of_runs(fresh):
     store, most_tasks, most_runs = backend_of(fresh).calls.objects, 0, 0
     for n, result in enumerate(fresh.imap(abs, range(2000), buffersize=100)):

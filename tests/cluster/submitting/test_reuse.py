@@ -24,7 +24,7 @@ def computed(run):
     return list(run.wait(SOON).frames.attempts()["task"])
 
 
-@pytest.mark.parametrize("rows", [3, 1_200_000])
+@pytest.mark.parametrize("rows", [pytest.param(3, marks=pytest.mark.slow), 1_200_000])
 def test_a_method_of_a_table_is_reused_for_an_equal_table_only(anywhere, rows):
     def table(value):
         return pd.Series(np.full(rows, value))
@@ -112,6 +112,7 @@ def test_a_run_with_marks_in_the_first_format_is_computed_again(sim, marks):
         assert computed(sim.submit(pow, 2, 3, reuse=first)) == ["pow"]
 
 
+@pytest.mark.slow
 def test_a_run_of_another_client_is_reused_as_soon_as_it_is_attached(at_home):
     def submit(cluster, reuse=None):
         return cluster.map(np.sum, [[1], np.ones(1_200_000), pd.Series(["a"] * 9000)], reuse=reuse)
@@ -184,6 +185,7 @@ USES = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["threads", "processes", "home"])
 def test_each_reuse_in_a_row_sees_the_files_that_the_first_run_used(tmp_path, kind):
     def set_version(number):
@@ -275,6 +277,7 @@ def test_a_dynamic_map_calls_its_function_only_for_new_items(anywhere, tmp_path)
     check_dynamic_map(anywhere, Notebook(tmp_path))
 
 
+@pytest.mark.slow
 def test_a_dynamic_map_on_processes_calls_its_function_only_for_new_items(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
         check_dynamic_map(cluster, Notebook(tmp_path))

@@ -59,7 +59,14 @@ def test_a_retry_uses_the_new_definition_says_so_and_keeps_finished_results(anyw
         assert not caplog.messages
 
 
-@pytest.mark.parametrize("kind", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_a_retried_result_is_cached_under_the_new_code_only(book, tmp_path, kind):
     cluster = book.cluster(
         max_tasks=1, **({"home": tmp_path / "home"} if kind == "home" else {"executor": kind})
@@ -173,6 +180,7 @@ STEPS = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["threads", "processes", "home"])
 def test_results_stay_stale_until_the_offered_line_recomputes_them_and_their_dependents(
     book, caplog, tmp_path, kind
@@ -240,7 +248,7 @@ def test_a_retry_says_that_a_returned_workflow_is_not_built_again(sim, book):
     assert repr(run.retry().wait()).endswith("skipped; retried with the old definition of flow_over>")
 
 
-@pytest.mark.parametrize("is_recomputed", [False, True])
+@pytest.mark.parametrize("is_recomputed", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_a_retry_counts_the_stale_inputs_from_earlier_maps(anywhere, book, caplog, is_recomputed):
     names = book.restart(BROKEN + "    def load(x): return x")
     names["cluster"] = anywhere

@@ -62,7 +62,14 @@ def seen(run):
     )
 
 
-@pytest.mark.parametrize("kind", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_items_in_batches_end_as_items_that_run_alone_do(kind, tmp_path):
     items = range(200)
     options = {"home": tmp_path / "home"} if kind == "home" else {"executor": kind}
@@ -117,7 +124,14 @@ def mutable_kinds():
     ]
 
 
-@pytest.mark.parametrize("kind", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_small_items_and_results_of_any_type_are_private_to_each_call_and_reader(kind, tmp_path):
     kinds, shared, kept = mutable_kinds(), [0], []
 
@@ -149,7 +163,7 @@ def test_small_items_and_results_of_any_type_are_private_to_each_call_and_reader
         cluster.shutdown()
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_a_small_array_or_table_is_captured_when_its_call_returns(executor):
     array, table = np.zeros(2, int), pd.DataFrame({"x": [0], "lines": [[0]]})
 

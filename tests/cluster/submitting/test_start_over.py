@@ -80,6 +80,7 @@ def test_a_sweep_and_a_stream_get_one_message_each(book, cluster, caplog):
     assert ["the argument `model` changed" in each for each in said(caplog)] == [True, True]
 
 
+@pytest.mark.slow
 def test_new_items_and_other_lambdas_get_no_message(book, cluster, caplog):
     names = book.restart(SOURCE)
     ask, classify = names["ask"], names["classify"]

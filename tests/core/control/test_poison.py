@@ -143,6 +143,7 @@ def test_a_suspect_that_is_cancelled_frees_its_worker(bench, when):
     assert "after" in running(bench)["worker-2" if when == "before it runs" else "worker-1"]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     poison=st.sets(st.integers(0, 11), max_size=4),

@@ -184,6 +184,7 @@ def flows(draw):
     ]
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None)
 @given(
     st.lists(flows(), min_size=1, max_size=3),

@@ -100,6 +100,7 @@ def completion_of(draw, attempt):
     return Completion(attempt, how, 1.0, 1.0 + took, 0.0, draw(st.sampled_from([0, 16])), error)
 
 
+@pytest.mark.slow
 @given(st.data())
 @settings(max_examples=150)
 def test_a_batch_leaves_the_plane_as_one_completion_after_the_other_would(data):
@@ -181,6 +182,7 @@ def row_by_row(plane):
     return image
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("range_tasks", [0, 3, 20])
 def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would(range_tasks):
     """The second plane is restored from its snapshot after each entry, and the third handles tasks one by one."""
@@ -260,6 +262,7 @@ def submit_map(rng, number):
     )
 
 
+@pytest.mark.slow
 def test_cancelling_and_retrying_ranges_leaves_the_plane_as_one_task_after_the_other_would():
     in_bulk = Counter()
 

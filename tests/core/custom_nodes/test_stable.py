@@ -216,6 +216,7 @@ edits = st.lists(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(edits, max_size=5))
 @settings(max_examples=100, deadline=None)
 def test_a_disk_follows_whatever_is_done_to_long_values(turns):

@@ -165,6 +165,7 @@ def test_a_backoff_or_delay_is_neither_early_nor_postponed(change, ahead, settle
     assert 10.0 <= home.time_until(lambda: home.leader.plane.live, since) < 12.5
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(
     st.lists(st.tuples(st.sampled_from(CHANGES), st.floats(60, HOURS), st.sampled_from([1, -1])), max_size=4)

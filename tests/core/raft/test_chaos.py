@@ -305,6 +305,7 @@ def test_memberships_change_in_the_middle_of_it(net, seed):
     play(net, seed, ids=3, steps=1500, membership=True, **settings)
 
 
+@pytest.mark.slow
 def test_the_chaos_is_real(net):
     """The faults land: elections are fought, messages pile up, reads are answered, snapshots travel."""
     leaders = answered = installed = 0

@@ -40,6 +40,7 @@ def test_the_critical_path_is_the_longest_of_all_paths(graphs, data):
     assert found.work_secs == sum(secs.values())
 
 
+@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(st.data(), st.integers(1, 4), st.sampled_from(["longest", "queued", "submitted"]))
 def test_a_list_schedule_keeps_the_rules_and_graham_s_bound(graphs, data, slots, policy):

@@ -74,6 +74,7 @@ def keys_of(batches, folder):
     return [(each.digest, bool(each.uncacheable_reason), each.function, each.checksums(())) for each in found]
 
 
+@pytest.mark.slow
 def test_keys_made_in_a_batch_equal_keys_made_alone(tmp_path):
     for seed in range(100):
         calls = list(random_calls(random.Random(seed)))
@@ -93,7 +94,7 @@ def mixed(number):
     return [None, number, {"n": [number]}, np.full(2000, number)][number % 4]
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_each_item_of_a_batch_finds_its_own_result_among_those_that_are_missing(tmp_path, executor):
     def run_over(numbers):
         flow = af.Workflow()

@@ -56,6 +56,7 @@ def test_only_what_a_changed_or_missing_file_touches_is_made_again(everywhere, t
     assert (tmp_path / "all").read_text() == "6+1+3"
 
 
+@pytest.mark.slow
 def test_files_count_in_long_lists_and_in_variables_that_a_function_reads(sim, tmp_path):
     paths = [tmp_path / str(number) for number in range(100)]
     for path in paths:
@@ -95,6 +96,7 @@ def test_a_file_is_a_path_that_is_there(tmp_path):
     assert (type(twin), twin, twin.stamp) == (af.File, str(path), file.stamp)
 
 
+@pytest.mark.slow
 def test_a_task_that_had_nothing_to_do_is_asked_again(sim, tmp_path):
     news = tmp_path / "news"
 
@@ -127,6 +129,7 @@ def read_only_there(process):
     return OnlyThere()
 
 
+@pytest.mark.slow
 def test_a_value_that_only_workers_can_read_is_taken_over(at_home):
     run = at_home.submit(OnlyThere).wait(SOON)
     with pytest.raises(af.Unpicklable):

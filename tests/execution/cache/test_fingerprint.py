@@ -211,6 +211,7 @@ def test_reading_the_properties_of_a_dtype_does_not_change_a_fingerprint():
     assert fingerprint(repr, fresh) == fingerprint(repr, used)
 
 
+@pytest.mark.slow
 def test_fingerprints_are_the_same_in_another_process():
     program = "import runpy, sys; print(runpy.run_path(sys.argv[1])['digests']())"
     environment = {**os.environ, "PYTHONHASHSEED": "7"}
@@ -399,6 +400,7 @@ def submitted(*args):
 LARGE = bytes(ARGUMENT_BYTES + 1)
 
 
+@pytest.mark.slow
 def test_a_postponed_argument_has_the_fingerprint_that_it_had_at_submission():
     with cells() as space:
         outcomes = {

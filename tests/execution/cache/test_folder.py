@@ -177,7 +177,7 @@ def test_the_folder_is_its_owners_alone(book):
 
 
 @on_posix
-@pytest.mark.parametrize("kind", ["threads", "home"])
+@pytest.mark.parametrize("kind", ["threads", pytest.param("home", marks=pytest.mark.slow)])
 def test_a_folder_that_all_can_write_serves_only_those_who_trust_it(book, kind):
     settings = {"home": book.folder / "home"} if kind == "home" else {}
     with book.cluster(cache=af.Cache(book.cache, trusted=True), **settings) as cluster:
@@ -270,6 +270,7 @@ with af.Cluster(masters=1, workers=2, cache=af.Cache(sys.argv[1], int(sys.argv[2
 """
 
 
+@pytest.mark.slow
 def test_programs_share_a_folder_while_they_evict_and_find_each_others_results(book):
     def start(limit, rounds, seed):
         command = [sys.executable, "-c", "\n" * seed + PROGRAM, book.cache, str(limit), str(rounds)]

@@ -95,6 +95,7 @@ class Reruns:
         return run.result(timeout=SOON), bool(self._book.calls())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("executor", "has_cache"), [("threads", True), ("threads", False), ("processes", True)]
 )
@@ -243,7 +244,7 @@ def task(x): return model(7)
 """
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("decorator", ["import functools\n@functools.cache", "@af.once_per_process"])
 def test_what_a_memoized_loader_read_natively_counts_for_its_later_callers(book, decorator, executor):
     task = book.restart(NATIVE + LOADER.format(decorator=decorator))["task"]
@@ -341,6 +342,7 @@ def test_a_program_that_cannot_be_watched_is_stored_only_if_it_declares_its_file
         assert [again.call("task", declared) for _ in range(2)] == [("1", True), ("1", False)]
 
 
+@pytest.mark.slow
 def test_more_events_than_the_queue_holds_are_not_lost(book):
     write_data(1)
     body = "[native('read.sh') for _ in range(10_000)] and native(f'data/{n}.dat')"

@@ -77,7 +77,14 @@ def test_a_function_that_is_not_stored_gets_a_warning_with_the_remedy(book, clus
     assert cluster.cache.entries().empty
 
 
-@pytest.mark.parametrize("kind", ["threads", "processes", "home"])
+@pytest.mark.parametrize(
+    "kind",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+    ],
+)
 def test_each_function_gets_one_warning_at_its_definition(book, kind):
     names = book.restart("log = []\ndef f(x): log.append(x); return x\ndef g(x): return eval('x')")
     settings = {"home": book.folder / "home"} if kind == "home" else {"executor": kind}

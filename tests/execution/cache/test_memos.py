@@ -183,7 +183,7 @@ def test_a_loader_notices_a_change_inside_a_large_global_that_the_key_has(book, 
         ("threads", False),
         ("threads", True),
         ("processes", False),
-        ("home", True),
+        pytest.param("home", True, marks=pytest.mark.slow),
         pytest.param("processes", True, marks=pytest.mark.long),
         pytest.param("home", False, marks=pytest.mark.long),
     ],
@@ -220,6 +220,7 @@ def by_loader(x): return x, model()
 """
 
 
+@pytest.mark.slow
 def test_a_worker_process_that_gets_a_new_environment_loads_again_or_stores_nothing(book, monkeypatch):
     (book.folder / "af_hub.py").write_text(MODULE)
     monkeypatch.syspath_prepend(book.folder)

@@ -18,8 +18,14 @@ from agentflow.objects.shared_memory import can_map
 from agentflow.objects.sizes import size_bytes
 from agentflow.serialization.pickling import dumps
 
-torch = pytest.importorskip("torch")
-nn = torch.nn
+# Not `importorskip`, which would skip the file before its tests can be deselected as slow.
+try:
+    import torch
+    from torch import nn
+except ModuleNotFoundError:
+    torch = None
+
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(torch is None, reason="could not import 'torch'")]
 
 
 def digest(value):
@@ -237,7 +243,6 @@ def tokens(texts): return model.tokenizer(texts, truncation=True, max_length=4)[
 """
 
 
-@pytest.mark.downloads_model
 def test_a_sentence_transformer_computes_only_the_new_texts_after_a_restart(tmp_path, monkeypatch):
     pytest.importorskip("sentence_transformers")
     monkeypatch.setattr("tqdm.std.tqdm.monitor_interval", 0)  # its thread would outlive the test

@@ -144,6 +144,7 @@ READS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["threads", "processes", "home"])
 def test_every_way_to_read_a_file_is_cached_until_the_file_changes(book, kind):
     # A home's worker imports only some of the libraries, which takes most of the time.
@@ -199,8 +200,8 @@ def test_an_edit_of_a_large_file_that_keeps_its_size_and_date_is_seen(cluster):
     [
         ("at('csv')", "pd.read_csv(it).x[0]"),
         ("pl.scan_csv(at('csv')).select('x')", "it.collect().item()"),
-        ("ds.dataset(at('parquet'))", "it.to_table()['x'][0].as_py()"),
-        ("xr.open_dataset(at('nc'))", "it.x.item()"),
+        pytest.param("ds.dataset(at('parquet'))", "it.to_table()['x'][0].as_py()", marks=pytest.mark.slow),
+        pytest.param("xr.open_dataset(at('nc'))", "it.x.item()", marks=pytest.mark.slow),
     ],
 )
 def test_the_receiver_of_a_path_or_a_lazy_value_runs_again_when_the_file_changes(book, make, use):
@@ -309,6 +310,7 @@ def task(query): called("task"); return duckdb.connect().sql(query).fetchall()
         assert len(book.calls()) == calls
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*cache")
 def test_readers_and_connections_from_before_the_cache_give_no_stale_result(book):
     write_data(1)
@@ -341,6 +343,7 @@ EXPORTS = {
 }
 
 
+@pytest.mark.slow
 def test_a_deleted_or_overwritten_export_is_written_again(book, cluster):
     flow = flow_of(book, EXPORTS)
     for spoil, change in ((Path.unlink, "is missing"), (lambda path: path.write_text("spoilt"), "changed")):
@@ -396,6 +399,7 @@ STORED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*cache")
 def test_effects_and_unseeded_draws_are_repeated_but_pauses_and_seeded_draws_are_not(book, cluster):
     Path("data/sales.txt").write_text("0")
@@ -472,6 +476,7 @@ def write(path, text):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_cache_agrees_with_computing_again_under_random_edits_of_code_files_and_folders(
     book, cluster, seed

@@ -59,6 +59,7 @@ def small_thresholds(monkeypatch):
     monkeypatch.setattr(folder, "INLINE_BYTES", 300)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [0, 1, *[pytest.param(each, marks=pytest.mark.long) for each in range(2, 30)]]
 )
@@ -118,6 +119,7 @@ def test_a_removed_value_is_not_left_on_the_disk(tmp_path):
     assert b"secret" not in pack.read_bytes()
 
 
+@pytest.mark.slow
 def test_a_damaged_pack_gives_entries_as_written_or_nothing(tmp_path):
     values = {number: b"value %d" % number for number in range(4)}
     write(opened(tmp_path), values)
@@ -218,6 +220,7 @@ def value_of(number):
     return b"%d" % number * (100 if number % 5 == 0 else 1)
 
 
+@pytest.mark.slow
 def test_programs_that_are_killed_while_they_write_and_merge_lose_only_their_last_batch(tmp_path):
     cache, expected = opened(tmp_path), {}
 

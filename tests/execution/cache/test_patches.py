@@ -161,6 +161,7 @@ def test_a_cancelled_call_keeps_the_patches_until_it_ends():
         until(lambda: logging.Logger.callHandlers is plain)
 
 
+@pytest.mark.slow
 @in_fresh_process
 def test_a_program_whose_calls_run_in_processes_is_not_patched():
     with pytest.MonkeyPatch.context() as patcher, small_cluster(executor="processes", max_tasks=1) as cluster:
@@ -349,6 +350,7 @@ def write_under_pyfakefs(folder):
             assert name in run.result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_pyfakefs_changes_no_real_file_and_removes_no_hook(tmp_path):
     pytest.importorskip("pyfakefs")
     with fresh_process(int) as pool:
@@ -370,6 +372,7 @@ def read_under_sentry(folder):
         assert cluster.submit(read_in_pool).result(timeout=SOON) == "newer"
 
 
+@pytest.mark.slow
 def test_the_threads_of_a_task_run_and_are_observed_under_sentry(tmp_path):
     pytest.importorskip("sentry_sdk")
     with fresh_process(int) as pool:  # Sentry's patches cannot be undone
@@ -392,6 +395,7 @@ def test_two_diversions_of_one_function_may_end_in_either_order(first):
     assert (plain.__code__, vars(plain)) == (code, {})
 
 
+@pytest.mark.slow
 def test_a_task_may_be_the_first_to_import_a_module_that_the_hooks_need(tmp_path):
     def task():
         import sysconfig

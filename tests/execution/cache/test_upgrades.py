@@ -77,6 +77,7 @@ with af.Cluster(masters=1, cache="cache") as cluster:
 """
 
 
+@pytest.mark.slow
 def test_an_upgrade_keeps_the_result_of_a_task_that_uses_agentflow(tmp_path):
     package = tmp_path / "installed" / "agentflow"
     shutil.copytree(Path(af.__file__).parent, package, ignore=shutil.ignore_patterns("__pycache__"))

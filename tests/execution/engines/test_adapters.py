@@ -66,7 +66,7 @@ def lingering(monkeypatch):
     monkeypatch.setattr(engine_leftovers, "LINGER_SECS", 3600.0)
 
 
-@pytest.fixture(scope="module", params=["dask", "ray"])
+@pytest.fixture(scope="module", params=["dask", pytest.param("ray", marks=pytest.mark.slow)])
 def engine(request):
     """What one writes as `executor=`. It runs one call at a time."""
     if request.param == "dask":
@@ -154,6 +154,7 @@ def count_values(engine):
     return sum((each["object_size"] or 0) >= SIZE for each in found.values())
 
 
+@pytest.mark.slow
 def test_an_engines_worker_is_left_as_it_was(engine, cluster):
     file = process_state.__file__
     # What a library changes on import is not ours to undo. A call imports those that the program's settings name.
@@ -266,6 +267,7 @@ def test_arguments_that_share_a_large_array_share_its_copy_and_it_is_sent_once(c
     assert (run.result(timeout=SOON), moved) == (list(range(8)), ["put"])
 
 
+@pytest.mark.slow
 def test_frames_that_are_compared_in_pairs_are_not_sent_for_each_pair(cluster, moved):
     def compare(one, other):
         return one.x.sum() - other.x.sum()
@@ -323,6 +325,7 @@ def test_the_result_of_a_task_with_a_lock_stays_on_the_engine(cluster, moved):
     assert (cluster.submit(flow).result("last", timeout=SOON), moved) == (8, [])
 
 
+@pytest.mark.slow
 def test_a_lost_value_is_recomputed_by_the_cluster_without_the_rest_of_its_batch(tmp_path):
     def record(i):
         with open(tmp_path / "calls", "a") as file:
@@ -343,6 +346,7 @@ def test_a_lost_value_is_recomputed_by_the_cluster_without_the_rest_of_its_batch
     assert sorted(map(int, (tmp_path / "calls").read_text().split())) == sorted([*range(100), 90])
 
 
+@pytest.mark.slow
 def test_the_values_of_a_lost_dask_worker_are_recomputed_in_one_round(tmp_path):
     flow = af.Workflow("two passes")
     parts = [flow.add(load, i) for i in range(12)]
@@ -430,6 +434,7 @@ def test_a_cached_result_is_read_without_its_engine(engine, tmp_path, monkeypatc
     assert [each[0] for each in many.result()] == [6, 7]
 
 
+@pytest.mark.slow
 def test_own_modules_reach_the_engine_also_after_an_edit(cluster, tmp_path, monkeypatch):
     (tmp_path / "only_here").mkdir()
     (file := tmp_path / "only_here" / "prices.py").write_text("def price(): return 1")
@@ -443,6 +448,7 @@ def test_own_modules_reach_the_engine_also_after_an_edit(cluster, tmp_path, monk
         del sys.modules["only_here"], sys.modules["only_here.prices"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["dask"], indirect=True)
 def test_dasks_own_tasks_keep_their_version_of_a_module_that_a_run_has_sent(
     cluster, engine, tmp_path, monkeypatch
@@ -497,6 +503,7 @@ def test_on_another_machine_a_call_that_has_begun_times_out(cluster, far, tmp_pa
         (tmp_path / "go").touch()
 
 
+@pytest.mark.slow
 def test_a_job_finishes_although_the_leader_and_the_worker_with_its_values_are_lost(engine, moved, tmp_path):
     def hang_once(*_):
         if not (tmp_path / "begun").exists():
@@ -540,6 +547,7 @@ def test_the_share_of_a_drained_worker_goes_to_the_others(engine):
         )
 
 
+@pytest.mark.slow
 def test_slots_follow_dask_from_no_worker_up_and_down_again():
     def slots():
         return cluster.frames.workers().max_tasks.sum()
@@ -559,6 +567,7 @@ def test_slots_follow_dask_from_no_worker_up_and_down_again():
         until(lambda: slots() == 4 + 3)
 
 
+@pytest.mark.slow
 def test_an_adaptive_cluster_at_an_address_grows_for_the_backlog_and_gives_all_workers_back(
     tmp_path, monkeypatch
 ):
@@ -618,6 +627,7 @@ def test_short_calls_go_in_batches_and_each_has_its_own_arguments_output_and_err
     assert found == [(1 // (i - 500), [i]) for i in range(1000) if i != 500]
 
 
+@pytest.mark.slow
 def test_large_results_of_one_batch_are_apart_from_each_other_and_from_the_functions_buffer(
     cluster, jobs, moved
 ):
@@ -632,11 +642,13 @@ def test_large_results_of_one_batch_are_apart_from_each_other_and_from_the_funct
     assert max(job.calls for job in jobs) > 1
 
 
+@pytest.mark.slow
 def test_a_batch_does_not_draw_the_large_inputs_of_many_calls_to_one_worker(cluster, jobs):
     assert cluster.map(first, [np.full(3 * N, i) for i in range(24)]).result(timeout=SOON) == list(range(24))
     assert {job.calls for job in jobs} == {1}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("timeout", [None, 2])
 def test_a_slow_call_holds_up_no_result_of_its_batch_and_none_runs_twice(cluster, tmp_path, timeout):
     def step(i):
@@ -660,11 +672,13 @@ def test_a_slow_call_holds_up_no_result_of_its_batch_and_none_runs_twice(cluster
     assert sorted(map(int, (tmp_path / "calls").read_text().split())) == list(range(300))
 
 
+@pytest.mark.slow
 def test_a_stream_of_short_calls_goes_in_batches(cluster, jobs):
     assert list(cluster.imap(abs, range(600), buffersize=200)) == list(range(600))
     assert max(job.calls for job in jobs) >= 8
 
 
+@pytest.mark.slow
 def test_only_the_call_that_ends_its_process_fails_and_not_those_that_wait_behind_it(tmp_path):
     def parse(i):
         if i == 0:
@@ -698,6 +712,7 @@ def test_only_the_call_of_a_batch_that_cannot_be_pickled_fails(cluster):
 # --- The cache --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_shared", [True, False])
 def test_workers_that_see_the_cache_write_and_read_it_themselves(engine, tmp_path, moved, request, is_shared):
     class Part:
@@ -733,7 +748,7 @@ def test_the_file_of_a_result_that_may_not_be_cached_is_deleted(engine, tmp_path
 
 
 @pytest.mark.parametrize("option", [{"locks": ["db"]}, {"max_running": 1}])
-@pytest.mark.parametrize("way", ["timeout", "cancel"])
+@pytest.mark.parametrize("way", [pytest.param("timeout", marks=pytest.mark.slow), "cancel"])
 def test_a_call_on_dask_keeps_its_lock_and_its_place_until_it_has_ended(two_threads, tmp_path, option, way):
     def write(name):
         (tmp_path / name).touch()
@@ -807,6 +822,7 @@ def test_a_worker_without_this_version_says_how_to_install_it_and_lives_on(engin
                 fresh.submit(len, argument).result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_dasks_scheduler_unpickles_nothing_of_agentflow(two_threads, monkeypatch):
     pickles, submit = [], two_threads.submit
     monkeypatch.setattr(
@@ -837,6 +853,7 @@ def test_reading_a_value_from_a_frozen_worker_keeps_its_timeout(engine, cluster)
 # --- Resources and priorities -----------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_task_runs_on_the_dask_worker_that_has_its_resources_or_that_an_annotation_names():
     def where(_):
         return distributed.get_worker().name
@@ -887,6 +904,7 @@ def test_an_urgent_task_overtakes_those_in_the_queue_of_dask(two_threads, tmp_pa
     assert "urgent" in (tmp_path / "calls").read_text().split()[:4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["ray"], indirect=True)
 def test_a_task_gets_a_gpu_from_ray_whose_process_then_ends(engine, cluster):
     def work(_):

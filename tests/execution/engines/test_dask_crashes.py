@@ -74,6 +74,7 @@ def assert_died(error):
     assert "that ran this died" in str(error)
 
 
+@pytest.mark.slow
 def test_a_local_cluster_does_not_close_a_worker_that_is_restarting(tmp_path, monkeypatch):
     # With this default, Dask's check falls into the restart after the same death, instead of that after a later one.
     at_once = {"distributed": {"deploy": {"lost-worker-timeout": "0s"}}}
@@ -87,6 +88,7 @@ def test_a_local_cluster_does_not_close_a_worker_that_is_restarting(tmp_path, mo
         assert dask.config.get(LOST_WORKER_TIMEOUT) == "0s"
 
 
+@pytest.mark.slow
 def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_none(tmp_path):
     with dask.config.set({LOST_WORKER_TIMEOUT: "1ms"}), one_worker() as (client, cluster):
         run = cluster.submit(lambda: hold((tmp_path / "go").exists), id="held")
@@ -102,6 +104,7 @@ def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_
         assert run.result(timeout=SOON) is None
 
 
+@pytest.mark.slow
 def test_the_timeout_of_a_call_stops_while_it_waits_to_be_sent_again(tmp_path, monkeypatch):
     stopwatches = []
     monkeypatch.setattr(
@@ -119,6 +122,7 @@ def test_the_timeout_of_a_call_stops_while_it_waits_to_be_sent_again(tmp_path, m
         assert run.result(timeout=SOON) == 2
 
 
+@pytest.mark.slow
 def test_a_call_that_runs_beside_one_that_ends_the_process_does_not_fail(tmp_path):
     def bystander():
         if record(tmp_path / "calls") == 1:
@@ -140,6 +144,7 @@ def test_a_call_that_runs_beside_one_that_ends_the_process_does_not_fail(tmp_pat
         assert innocent.result(timeout=PATIENCE_SECS) == "unharmed"
 
 
+@pytest.mark.slow
 def test_a_call_that_runs_alone_can_wait_for_tasks_of_dasks_own(tmp_path):
     def compute(i):
         if record(tmp_path / "calls") == 1:
@@ -154,6 +159,7 @@ def test_a_call_that_runs_alone_can_wait_for_tasks_of_dasks_own(tmp_path):
         assert [run.result(timeout=PATIENCE_SECS) for run in runs] == [0, 1]
 
 
+@pytest.mark.slow
 def test_an_item_of_a_map_that_ends_its_process_fails_alone():
     def square(i):
         if i == 500:
@@ -166,12 +172,14 @@ def test_an_item_of_a_map_that_ends_its_process_fails_alone():
     assert results == [i * i for i in range(600) if i != 500]
 
 
+@pytest.mark.slow
 def test_a_call_that_dask_has_given_up_kills_only_one_more_worker(tmp_path):
     with one_worker(allowed_failures=1) as (_, cluster):
         assert_died(cluster.submit(lambda: os._exit(record(tmp_path / "calls"))).exception(PATIENCE_SECS))
     assert (tmp_path / "calls").stat().st_size == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("source", ["result", "argument"])
 def test_a_call_fails_alone_although_each_of_its_crashes_takes_the_input_of_all(source, monkeypatch):
     def measure(data, i):
@@ -196,6 +204,7 @@ def test_a_result_that_was_lost_three_times_is_not_left_on_dask_again():
         assert len(run.frames.attempts()) == 1 + RULES.lineage_limit
 
 
+@pytest.mark.slow
 def test_an_argument_is_sent_again_if_the_worker_dies_that_receives_it():
     with one_worker() as (client, cluster):
         client.run(lambda dask_worker: dask_worker.handlers.update(update_data=lambda **_: os._exit(1)))

@@ -77,7 +77,7 @@ def client(nothing_left_behind):
         yield client
 
 
-@pytest.fixture(scope="module", params=["dask", "ray"])
+@pytest.fixture(scope="module", params=["dask", pytest.param("ray", marks=pytest.mark.slow)])
 def engine(request):
     if request.param == "dask":
         yield OnDask(request.getfixturevalue("client"))
@@ -134,6 +134,7 @@ def error_of(run):
 # --- Arguments ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_future_arrives_as_its_value_in_any_container(engine, cluster, nothing_fetched):
     def arguments(one, none):
         return one, [one, (none, {"a": Pair(one, 2)})], {one}, [one] * 300
@@ -144,6 +145,7 @@ def test_a_future_arrives_as_its_value_in_any_container(engine, cluster, nothing
     )
 
 
+@pytest.mark.slow
 def test_every_way_to_submit_passes_the_value(engine, cluster, nothing_fetched):
     ten, items = engine.put(10), [engine.put(n) for n in range(6)]
     expected = [10 + n for n in range(6)]
@@ -162,12 +164,14 @@ def test_every_way_to_submit_passes_the_value(engine, cluster, nothing_fetched):
     assert cluster.submit(flow).result(timeout=SOON) == expected
 
 
+@pytest.mark.slow
 def test_a_large_argument_with_a_future_serves_every_call(engine, cluster, nothing_fetched):
     table = {n: bytes([n]) * 4000 for n in range(40)} | {"more": engine.put(10)}
     run = cluster.map(lambda n, table: n + table["more"], [engine.put(1), 2, engine.put(3)], table=table)
     assert run.result(timeout=SOON) == [11, 12, 13]
 
 
+@pytest.mark.slow
 def test_a_value_has_the_classes_of_the_call_that_receives_it(engine, cluster, nothing_fetched):
     # Ray's own pickler sends only local classes by value here.
     Side = enum.Enum("Side", "LEFT", module="__main__")
@@ -186,6 +190,7 @@ def test_a_value_has_the_classes_of_the_call_that_receives_it(engine, cluster, n
     assert cluster.map(check, [future] * 3).result(timeout=SOON) == [(True, True, 20_000)] * 3
 
 
+@pytest.mark.slow
 def test_a_class_that_only_a_future_brings_comes_back_and_later_calls_still_update_it(engine, cluster):
     class Tariff:
         rate = 1
@@ -206,6 +211,7 @@ def test_a_value_that_cannot_be_pickled_gets_the_classes_of_the_call_too(client,
     assert run.result(timeout=SOON) == (True, False)
 
 
+@pytest.mark.slow
 def test_a_value_has_the_programs_version_of_its_module(client, on_dask, tmp_path, monkeypatch):
     source = "class Part:\n    owner = {!r}\ndef check(part): return isinstance(part, Part), part.owner"
     for name in ("worker", "program"):
@@ -231,12 +237,14 @@ def test_a_wrapper_in_a_value_is_not_taken_for_the_function_whose_name_it_has(cl
     assert on_dask.submit(lambda function: function(), future).result(timeout=SOON) == "wrapped"
 
 
+@pytest.mark.slow
 def test_a_call_may_write_to_its_own_copy(engine, cluster):
     values = engine.put(np.zeros(100_000))
     assert cluster.map(bump, range(40), values=values).result(timeout=SOON) == [100_000] * 40
     assert not engine.get(values).any()
 
 
+@pytest.mark.slow
 def test_a_call_waits_for_a_pending_future_that_the_program_has_dropped(engine, cluster, tmp_path):
     pending, held = engine.submit(after, tmp_path / "go", 5), engine.put(2)
     run = cluster.submit(pow, pending, held, timeout=SOON)
@@ -247,6 +255,7 @@ def test_a_call_waits_for_a_pending_future_that_the_program_has_dropped(engine, 
     assert run.result(timeout=SOON) == 25
 
 
+@pytest.mark.slow
 def test_a_failed_future_fails_only_its_own_calls(engine, cluster):
     items = [*range(60), engine.submit(int, "x"), *[engine.put(7)] * 20]
     run = cluster.map(abs, items).wait(SOON)
@@ -254,6 +263,7 @@ def test_a_failed_future_fails_only_its_own_calls(engine, cluster):
     assert isinstance(error_of(run), ValueError)
 
 
+@pytest.mark.slow
 def test_a_future_inside_another_object_stays_a_future(engine, cluster):
     def read(holder):
         if type(holder.future).__name__ == "ObjectRef":
@@ -263,6 +273,7 @@ def test_a_future_inside_another_object_stays_a_future(engine, cluster):
     assert cluster.submit(read, Holder(engine.put(3))).result(timeout=SOON) == 3
 
 
+@pytest.mark.slow
 def test_other_executors_of_a_cluster_get_copies_of_the_value(engine):
     workers = {"far": engine.executor, "here": "threads", "apart": "processes"}
     with af.Cluster(masters=1, workers=workers, max_tasks=1) as cluster:
@@ -274,11 +285,13 @@ def test_other_executors_of_a_cluster_get_copies_of_the_value(engine):
             assert isinstance(error_of(run), ValueError), group
 
 
+@pytest.mark.slow
 def test_on_threads_alone_a_task_gets_the_future_itself(engine):
     with af.Cluster(masters=1, workers=1) as cluster:
         assert cluster.submit(lambda future: engine.get(future), engine.put(4)).result(timeout=SOON) == 4
 
 
+@pytest.mark.slow
 def test_a_result_from_a_future_is_neither_cached_nor_reused(engine, tmp_path):
     future = engine.put(-1)
     with af.Cluster(masters=1, executor=engine.executor, cache=tmp_path) as cluster:
@@ -317,6 +330,7 @@ def test_a_future_of_another_dask_is_not_taken_for_one_with_its_key(client, on_d
         assert on_dask.submit(list, futures).result(timeout=SOON) == [1, 2]
 
 
+@pytest.mark.slow
 def test_a_home_gets_the_value(client, tmp_path):
     with af.Cluster(masters=1, workers=1, home=tmp_path) as cluster:
         try:
@@ -353,7 +367,7 @@ def test_as_dask_computes_what_dask_has_persisted(kind, client, on_dask, nothing
         assert len(data.compute()) == 2 * N
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_as_dask_on_other_executors_reads_from_the_default_client(executor, client):
     job = client.persist(da.ones(4, chunks=2)).map_blocks(np.add, client.scatter(2), dtype=float).sum()
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor=executor) as cluster:
@@ -381,6 +395,7 @@ def test_persist_leaves_the_data_on_dask(kind, client, on_dask, nothing_fetched,
     assert client.compute(data.sum()).result(SOON) == TOTAL
 
 
+@pytest.mark.slow
 def test_to_netcdf_writes_from_several_threads_of_dask(tmp_path):
     xr = pytest.importorskip("xarray")
     pytest.importorskip("netCDF4")

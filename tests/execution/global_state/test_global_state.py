@@ -147,7 +147,7 @@ def test_a_cancelled_task_gives_up_the_turn_and_waiting_for_it_is_no_timeout(clu
     assert run.result() == trial(2)
 
 
-@pytest.fixture(params=["random", "torch"])
+@pytest.fixture(params=["random", pytest.param("torch", marks=pytest.mark.slow)])
 def native(request):
     """A function that seeds, and one that draws without passing a hook."""
     if request.param == "random":
@@ -252,6 +252,7 @@ assert compiled(2)
 """
 
 
+@pytest.mark.slow
 def test_numba_compiles_draws_in_and_after_a_seeded_task():
     if not importlib.util.find_spec("numba"):
         pytest.skip("needs numba")

@@ -16,6 +16,7 @@ def pid(*_):
     return os.getpid()
 
 
+@pytest.mark.slow
 def test_each_step_of_a_graph_runs_in_its_own_place(notebook, threads):
     notebook.run("""
         def download(n): return [is_here()]
@@ -33,6 +34,7 @@ def test_each_step_of_a_graph_runs_in_its_own_place(notebook, threads):
     assert "The calls of fit ran in processes, because executor= says so." in str(run.explain())
 
 
+@pytest.mark.slow
 def test_the_processes_stay_and_take_no_other_task(threads):
     used = {
         each
@@ -46,6 +48,7 @@ def test_the_processes_stay_and_take_no_other_task(threads):
     assert not any(map(psutil.pid_exists, used))
 
 
+@pytest.mark.slow
 def test_limits_and_locks_do_not_keep_a_call_from_its_process(notebook, threads):
     notebook.run("async def ask(_): return is_here()")
     for options in ({"max_running": 2}, {"rate_limit": "100/s"}, {"locks": ["a"]}, {"task_seed": 1}):
@@ -63,6 +66,7 @@ def test_a_cluster_of_processes_runs_a_call_on_threads_with_the_programs_variabl
     assert seen == [False] * 10
 
 
+@pytest.mark.slow
 def test_a_crash_or_a_timeout_fails_only_its_call(threads):
     crash = threads.submit(os._exit, 1, executor="processes", return_exceptions=True)
     late = threads.submit(lambda: time.sleep(600), executor="processes", timeout=0.1, return_exceptions=True)
@@ -70,6 +74,7 @@ def test_a_crash_or_a_timeout_fails_only_its_call(threads):
     assert threads.map(abs, [-1, -2], executor="processes").result(timeout=SOON) == [1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ending", ["cancel", "kill"])
 def test_calls_that_are_given_up_free_their_processes(threads, gate, tmp_path, ending):
     passed = gate.passed
@@ -122,13 +127,16 @@ def test_an_option_that_cannot_be_honoured_is_refused_with_the_reason(notebook, 
     assert not threads.runs
 
 
+@pytest.mark.slow
 def test_a_home_accepts_only_the_executor_of_its_workers(at_home):
     assert at_home.submit(abs, -1, executor="threads").result(timeout=SOON) == 1
     with pytest.raises(af.InvalidConfig, match="each worker has one executor"):
         at_home.submit(abs, -1, executor="processes")
 
 
-@pytest.mark.parametrize(("executor", "option"), [("processes", "threads"), ("threads", None)])
+@pytest.mark.parametrize(
+    ("executor", "option"), [pytest.param("processes", "threads", marks=pytest.mark.slow), ("threads", None)]
+)
 def test_calls_on_threads_are_warned_of_beside_workers_with_processes(notebook, gate, executor, option):
     notebook.run("rate = 1\ndef read(_): return rate")
     with af.Cluster(masters=1, max_workers=1, executor=executor) as cluster:
@@ -141,12 +149,14 @@ def test_calls_on_threads_are_warned_of_beside_workers_with_processes(notebook, 
             run.result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_a_generator_that_a_call_copies_to_processes_is_warned_of(notebook, threads):
     notebook.run("import random\nrng = random.Random(1)\ndef draw(_): return rng.random()")
     with pytest.warns(UserWarning, match="draw writes to `rng`"):
         threads.map(notebook.draw, range(2), executor="processes").result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_calls_that_only_wait_in_processes_are_advised_to_use_threads(threads):
     def explain():
         return str(threads.map(time.sleep, [0.1] * 16, executor="processes").wait(SOON).explain())

@@ -16,7 +16,9 @@ CONSTANTS = """
     def constants(): return [TEXT, PAIR, SENTINEL, NESTED, DEFAULTS["name"], Config.none]
 """
 
-EXECUTORS = pytest.mark.parametrize("executor", ["threads", "auto", "processes"])
+EXECUTORS = pytest.mark.parametrize(
+    "executor", ["threads", "auto", pytest.param("processes", marks=pytest.mark.slow)]
+)
 
 
 def are_same(found, wanted):
@@ -56,6 +58,7 @@ def test_a_call_on_a_thread_passes_on_a_constant_that_it_does_not_name(notebook,
     assert sum(row["value"] is notebook.TEXT for row in found) == 10
 
 
+@pytest.mark.slow
 def test_the_results_of_auto_have_them_from_threads_and_from_processes(notebook, auto):
     notebook.run(CONSTANTS + "\n    def row(_): return [compute(), *constants()]")
     rows = auto.map(notebook.row, range(30)).result(timeout=SOON)
@@ -84,6 +87,7 @@ def test_a_task_finds_them_in_the_result_of_another(notebook, threads, executor,
     assert threads.submit(flow).result(timeout=SOON)
 
 
+@pytest.mark.slow
 def test_the_constants_of_an_imported_module_are_those_of_the_process(threads, tmp_path, monkeypatch):
     source = "TEXT, SENTINEL = 'no value', object()\ndef echo(x): return x is TEXT or x is SENTINEL, x"
     (tmp_path / "own_constants.py").write_text(source)

@@ -19,6 +19,7 @@ def pids_of(cluster):
     return {*launcher.pool_pids(), *(pid for runner in own for pid in runner.pids())}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "count"),
     [
@@ -74,6 +75,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_child_of_multiprocessing_can_import_a_cluster_and_leave_another_open(tmp_path):
     (script := tmp_path / "script.py").write_text(WITH_A_CHILD)
     assert subprocess.check_output([sys.executable, script], text=True, timeout=2 * SOON) == "0\n"

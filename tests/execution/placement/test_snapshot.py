@@ -61,6 +61,7 @@ SWEEP = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("executor", "option"), [("processes", None), ("threads", "processes"), ("auto", None), ("pool", None)]
 )
@@ -83,7 +84,7 @@ def test_a_sweep_over_globals_gives_the_answers_of_a_loop(notebook, gate, execut
             }
 
 
-@pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.parametrize("executor", [pytest.param("processes", marks=pytest.mark.slow), "auto"])
 def test_a_sweep_is_cached_under_the_values_of_each_submission(notebook, gate, tmp_path, executor):
     notebook.run("def scale(x): return rate * x")
     with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path / "cache") as cluster:
@@ -105,6 +106,7 @@ def test_a_retry_sees_a_corrected_global(notebook, threads, executor):
     assert run.result(timeout=SOON) == [2]
 
 
+@pytest.mark.slow
 def test_large_globals_are_stored_once_while_small_ones_change(notebook, auto, gate):
     notebook.run("""
         import numpy as np
@@ -128,6 +130,7 @@ def test_large_globals_are_stored_once_while_small_ones_change(notebook, auto, g
     until(lambda: sum(each.exists() for each in first) == 1)
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:count writes to")
 def test_a_process_loads_a_large_global_once_for_each_run(notebook):
     notebook.run("""
@@ -159,7 +162,7 @@ def test_blobs_that_differ_in_any_byte_are_told_apart(has_disk):
 
 
 @pytest.mark.parametrize("executor", ["processes", "auto"])
-@pytest.mark.parametrize("has_cache", [False, True])
+@pytest.mark.parametrize("has_cache", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_the_first_file_that_a_copy_of_a_cells_function_opens_is_observed(
     notebook, tmp_path, executor, has_cache
 ):
@@ -175,6 +178,7 @@ def test_the_first_file_that_a_copy_of_a_cells_function_opens_is_observed(
             assert run.result(timeout=SOON) == [text]
 
 
+@pytest.mark.slow
 def test_tasks_with_other_timeouts_share_one_snapshot(notebook, threads):
     notebook.run("""
         class Counted:
@@ -191,7 +195,7 @@ def test_tasks_with_other_timeouts_share_one_snapshot(notebook, threads):
     assert len(notebook.pickles) < 10
 
 
-@pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.parametrize("executor", [pytest.param("processes", marks=pytest.mark.slow), "auto"])
 def test_a_result_is_not_cached_if_the_environment_has_changed(
     notebook, gate, tmp_path, monkeypatch, executor
 ):
@@ -220,6 +224,7 @@ SHARDS = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("function", ["shard.look", "closure_over(shard)"])
 def test_an_object_that_one_call_uses_goes_only_with_that_call_as_it_was_submitted(notebook, gate, function):
     notebook.run(SHARDS + f"\n    functions = [{function} for shard in shards]")
@@ -235,13 +240,13 @@ def test_an_object_that_one_call_uses_goes_only_with_that_call_as_it_was_submitt
     assert (numbers, set(has_the_global), min(loaded)) == (tuple(range(30)), {True}, 1)
 
 
-@pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.parametrize("executor", [pytest.param("processes", marks=pytest.mark.slow), "auto"])
 def test_an_item_that_is_also_in_a_long_global_list_is_one_object(notebook, threads, executor):
     notebook.run("steps = [lambda n=n: n for n in range(50)]\ndef find(step): return steps.index(step)")
     assert threads.map(notebook.find, notebook.steps, executor=executor).result(timeout=SOON) == [*range(50)]
 
 
-@pytest.mark.parametrize("executor", ["processes", "auto"])
+@pytest.mark.parametrize("executor", [pytest.param("processes", marks=pytest.mark.slow), "auto"])
 @pytest.mark.filterwarnings("ignore:call writes to")
 def test_closures_that_are_sent_apart_have_the_globals_of_their_helpers(notebook, threads, executor):
     notebook.run("""
@@ -260,7 +265,7 @@ def test_closures_that_are_sent_apart_have_the_globals_of_their_helpers(notebook
     assert list(threads.submit(flow).wait(SOON).results().values()) == [("__main__", n) for n in range(3)]
 
 
-@pytest.mark.parametrize("executor", ["auto", "processes"])
+@pytest.mark.parametrize("executor", ["auto", pytest.param("processes", marks=pytest.mark.slow)])
 def test_two_bound_methods_of_one_object_see_the_global_that_it_holds(notebook, threads, executor):
     notebook.run(SHARDS)
     flow = af.Workflow("twice")

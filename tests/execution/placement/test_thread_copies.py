@@ -31,6 +31,7 @@ CLIENT = """
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["get", "get_later"])
 def test_a_client_whose_methods_read_globals_waits_on_threads(notebook, auto, method):
     notebook.run(CLIENT)
@@ -55,6 +56,7 @@ def test_its_arguments_and_inputs_are_instances_of_the_classes_that_it_sees(note
     assert [auto.submit(notebook.client.is_own, page).result(timeout=SOON) for page in pages] == [True, True]
 
 
+@pytest.mark.slow
 def test_a_class_that_its_base_would_register_again_is_copied_only_to_processes(
     notebook, auto, tmp_path, monkeypatch
 ):
@@ -70,6 +72,7 @@ def test_a_class_that_its_base_would_register_again_is_copied_only_to_processes(
     assert notebook.own_plugins.PLUGINS["Reader"] is notebook.Reader
 
 
+@pytest.mark.slow
 def test_a_call_can_pickle_an_instance_of_a_class_that_reads_globals(notebook, auto):
     notebook.run(CLIENT + "\n    import pickle\n    def save(): return pickle.dumps([client, Client])")
     assert b"Client" in auto.submit(notebook.save).result(timeout=SOON)

@@ -71,6 +71,7 @@ def sent_ahead(cluster):
     return [job for runner in runners for job in runner._jobs.copy().values() if job.claim_path and job.ahead]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [400, COUNT])
 def test_an_urgent_call_passes_both_batches_and_no_item_runs_twice(cluster, tmp_path, monkeypatch, count):
     recall = ProcessBatch.recall
@@ -108,6 +109,7 @@ def test_a_batch_and_its_successor_are_both_sent_if_they_wait_together(cluster, 
     run.cancel()
 
 
+@pytest.mark.slow
 def test_cancelling_starts_no_call_of_the_next_batch(cluster, tmp_path):
     run = hold_a_map(cluster, tmp_path)
     until(lambda: sent_ahead(cluster))
@@ -116,12 +118,14 @@ def test_cancelling_starts_no_call_of_the_next_batch(cluster, tmp_path):
     assert calls_in(tmp_path)[-1] == HELD
 
 
+@pytest.mark.slow
 def test_a_timeout_fails_only_its_own_item(cluster, tmp_path):
     results = hold_a_map(cluster, tmp_path, timeout=2, return_exceptions=True).result(timeout=SOON)
     assert [item for item, result in enumerate(results) if result != item] == [HELD]
     assert [item for item in sorted(calls_in(tmp_path)) if item >= HELD] == list(range(HELD, COUNT))
 
 
+@pytest.mark.slow
 def test_a_batch_behind_a_slow_call_goes_back_to_the_masters(cluster, tmp_path, monkeypatch):
     monkeypatch.setattr(worker_runner, "FOLLOW_SECS", 0.3)
     run = hold_a_map(cluster, tmp_path)
@@ -130,6 +134,7 @@ def test_a_batch_behind_a_slow_call_goes_back_to_the_masters(cluster, tmp_path, 
     assert run.result(timeout=SOON) == sorted(calls_in(tmp_path)) == list(range(COUNT))
 
 
+@pytest.mark.slow
 def test_one_slot_makes_one_call_at_a_time_although_other_processes_are_free(monkeypatch):
     def span(_):
         return time.monotonic(), sum(range(5000)) and time.monotonic()
@@ -145,6 +150,7 @@ def test_one_slot_makes_one_call_at_a_time_although_other_processes_are_free(mon
     assert times == sorted(times)
 
 
+@pytest.mark.slow
 def test_a_batch_that_is_withdrawn_while_it_is_packed_leaves_no_file(cluster, monkeypatch):
     withdrawn, prepare = [], ProcessBatch._prepare
 

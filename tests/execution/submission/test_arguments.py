@@ -199,7 +199,7 @@ def test_a_map_over_a_value_refuses_what_a_map_refuses(cluster, value):
     assert str(early.value) in str(late.value.__cause__)
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_each_of_many_readers_may_write_to_a_large_array(executor):
     def load():
         return [np.zeros(4_500_000)]

@@ -132,7 +132,7 @@ def test_each_item_completes_once_if_a_fault_interrupts_the_ranges(fault):
         assert cluster.plane().runs[run.id].ranges
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_items_that_read_files_are_reported_as_ranges_and_keep_their_own_facts(executor, tmp_path):
     def words(path):
         with open(path) as file:

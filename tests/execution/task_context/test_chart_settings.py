@@ -9,7 +9,7 @@ import agentflow as af
 mpl = pytest.importorskip("matplotlib")
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_a_change_of_rc_params_recomputes_only_the_tasks_that_draw(executor, tmp_path):
     def widths():
         import matplotlib.figure
@@ -31,6 +31,7 @@ def test_a_change_of_rc_params_recomputes_only_the_tasks_that_draw(executor, tmp
                 assert len(cluster.outdated(flow)) == 0
 
 
+@pytest.mark.slow
 def test_a_worker_process_imports_matplotlib_only_to_draw_and_warns_of_an_unseen_figure():
     pytest.importorskip("matplotlib_inline")
 

@@ -218,6 +218,7 @@ def test_each_cluster_warns_although_their_runs_have_the_same_keys_and_process(k
                 assert said_by(cluster, use, [1]) == ["use writes to `thing`"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("executor", ["auto", "processes"])
 @pytest.mark.parametrize(
     ("value", "statement"),

@@ -6,6 +6,7 @@ from polling import SOON
 import agentflow as af
 
 
+@pytest.mark.slow
 def test_a_command_is_a_task_and_what_it_writes_is_kept(at_home, tmp_path):
     flow = af.Workflow("files")
     made = flow.add(

@@ -57,7 +57,7 @@ def test_the_streams_differ_from_each_other_and_never_change(expected):
     assert expected[1][::3] == (0.27230217002375023, 0.22146182475353537)
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes"])
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 def test_every_kind_of_map_draws_the_same_numbers(executor, expected):
     frame = pd.DataFrame({"item": ITEMS, "other": ITEMS})
     with af.Cluster(masters=1, workers=1, max_tasks=2, executor=executor) as cluster:
@@ -81,6 +81,7 @@ def test_every_kind_of_map_draws_the_same_numbers(executor, expected):
         assert list(cluster.imap(draw, iter(ITEMS), task_seed=1, buffersize=2)) == expected
 
 
+@pytest.mark.slow
 def test_a_batch_in_a_process_draws_the_same_numbers_and_leaves_no_seed_behind(cluster):
     expected, later = cluster.map(draw, range(300), task_seed=1).result(timeout=SOON), []
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as processes:
@@ -167,6 +168,7 @@ def test_the_generators_of_the_program_are_left_alone(cluster):
     assert states() == before
 
 
+@pytest.mark.slow
 def test_results_are_cached_by_seed_and_position(tmp_path, expected):
     with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
         for items in ([1, 2, 3], [3, 2, 1, 1]):
@@ -224,7 +226,14 @@ def test_what_a_batch_carries_does_not_grow_with_the_map():
     assert len(pickle.dumps(compile_flow(flow, key="k", payload="k")[1].settings.seeds)) < 300
 
 
-@pytest.mark.parametrize("executor", ["threads", "processes", "auto"])
+@pytest.mark.parametrize(
+    "executor",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("auto", marks=pytest.mark.slow),
+    ],
+)
 def test_only_a_generator_without_a_seed_gets_a_warning_and_secrets_never_repeat(executor):
     def unseeded(_):
         return np.random.default_rng().random()

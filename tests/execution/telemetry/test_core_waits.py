@@ -44,6 +44,7 @@ def test_sleeping_is_not_waiting_for_a_core():
     assert clock.lap() <= time.monotonic() - began - 0.05
 
 
+@pytest.mark.slow
 @needs_statistics
 def test_calls_that_compute_beside_other_programs_stay_in_processes_and_are_explained(monkeypatch):
     def compute(core):

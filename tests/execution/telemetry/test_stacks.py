@@ -57,7 +57,7 @@ def names_in(said):
     return [re.match(r"test_stacks.py, line \d+, in (\w+): ", line)[1] for line in said.stack]
 
 
-@pytest.mark.parametrize("place", ["threads", "processes", "home"])
+@pytest.mark.parametrize("place", ["threads", "processes", pytest.param("home", marks=pytest.mark.slow)])
 def test_a_hanging_call_is_found_in_the_users_own_frames(place, tmp_path):
     gate = tmp_path / "gate"
     plain, awaiting, blocking, either = functions(gate)
@@ -89,6 +89,7 @@ def test_a_hanging_call_is_found_in_the_users_own_frames(place, tmp_path):
         finish(run)
 
 
+@pytest.mark.slow
 def test_a_call_in_another_process_of_a_homes_worker_is_found(tmp_path, monkeypatch):
     plain, awaiting, *_ = functions(tmp_path / "gate")
     with small_cluster(home=tmp_path / "home") as cluster:

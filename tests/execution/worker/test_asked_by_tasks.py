@@ -35,6 +35,7 @@ def test_a_task_that_is_too_early_is_called_again_and_fails_nobody(everywhere):
     assert list(rows.error[:2]) == ["NotYet: only call 1", "NotYet: only call 2"]
 
 
+@pytest.mark.slow
 def test_the_pause_is_as_long_as_the_task_says(sim):
     def arrived(since):
         if sim.now < since + 30:

@@ -238,7 +238,8 @@ def test_the_launcher_knows_which_calls_wait_in_a_pool(cluster, gate):
 
 
 @pytest.mark.parametrize(
-    ("kind", "holds_gil"), [("threads", False), ("processes", False), ("processes", True)]
+    ("kind", "holds_gil"),
+    [("threads", False), ("processes", False), pytest.param("processes", True, marks=pytest.mark.slow)],
 )
 def test_a_timeout_in_a_batch_fails_no_other_task(cluster, holds_gil, gate, tmp_path, spans):
     def work(item):

@@ -1,6 +1,7 @@
 """The broadcasts and failure detectors get the verdicts of the textbook, under crashes that are final."""
 
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.labs import algorithms
@@ -19,7 +20,9 @@ def when_quiet(given):
     return af.always(claim)
 
 
-@pytest.mark.parametrize("rung", LADDER[:3], ids=lambda each: each.name)
+@pytest.mark.parametrize(
+    "rung", with_slow(LADDER[:3], algorithms.reliable_broadcast), ids=lambda each: each.name
+)
 def test_a_broadcast_has_its_properties_whenever_the_network_is_quiet(rung):
     found = rung.explore(properties=[*map(when_quiet, rung.properties)], seconds=30)
     assert found.is_complete, str(found)

@@ -69,6 +69,7 @@ def test_a_sweep_of_the_correct_algorithm_holds_with_both_traitors(algorithm):
     assert list(table.is_loyal[:2]) == [False, True]
 
 
+@pytest.mark.slow
 def test_a_search_is_complete_only_if_that_of_every_case_is():
     def generals(**cases):
         shared = {name: getattr(oral_messages, name) for name in ("source", "properties", "names", "rounds")}

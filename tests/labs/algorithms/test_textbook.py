@@ -3,6 +3,7 @@
 import copy
 
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.labs import algorithms
@@ -30,7 +31,7 @@ ASSUMED = [
     ("perfect_detector", "accurate time-outs"),
     ("perfect_detector", "no loss"),
 ]
-SLOW = {
+LONG = {
     ("bracha", "echoes form a quorum"),
     ("bracha", "ready nodes are joined"),
     ("bully", "who answers elects"),
@@ -44,13 +45,18 @@ SLOW = {
 }
 """What is found after seconds, and not at once."""
 
-CASES = [
-    pytest.param(*case, marks=[pytest.mark.long] if case in SLOW else []) for case in (*MISSING, *ASSUMED)
-]
+CASES = with_slow(
+    (pytest.param(*case, marks=pytest.mark.long) if case in LONG else case for case in (*MISSING, *ASSUMED)),
+    ("abd_register", "a majority"),
+    ("abd_register", "readers write too"),
+    ("bully", "who comes back elects"),
+    ("eventually_perfect_detector", "wait longer after a mistake"),
+    ("raft", "only entries of this term are counted"),
+)
 STORIES = {rule: algorithms.raft.without(rule).node for rule in algorithms.raft.rules}
 
 
-@pytest.mark.parametrize("name", ALL)
+@pytest.mark.parametrize("name", with_slow(ALL, "raft"))
 def test_an_algorithm_holds_in_runs_and_in_every_order(name):
     algorithm = ALL[name]
     for seed in range(2):

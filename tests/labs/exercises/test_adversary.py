@@ -41,6 +41,7 @@ def failed_tests(node, names=TESTS):
     return [name for name in names if any(fails(TESTS[name], node, seed) for seed in TESTS[name].seeds)]
 
 
+@pytest.mark.slow
 def test_a_mutant_fails_the_test_for_its_rule():
     sources = TEXTBOOK.mutants() | PIPELINING.mutants()
     assert TEXTBOOK.harmless_titles() | PIPELINING.harmless_titles() <= sources.keys()
@@ -48,11 +49,13 @@ def test_a_mutant_fails_the_test_for_its_rule():
     assert [title for title, test in CAUGHT_BY.items() if not failed_tests(nodes[title], [test])] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", ["raft_textbook", "raft_pipelining"])
 def test_a_mutated_solution_is_itself_correct(style):
     assert failed_tests(solution(style)) == []
 
 
+@pytest.mark.slow
 def test_no_scenario_expects_two_runs_with_one_seed_to_be_alike():
     draws = random.Random(0)
 
@@ -63,6 +66,7 @@ def test_no_scenario_expects_two_runs_with_one_seed_to_be_alike():
     assert failed_tests(OwnGenerator) == []
 
 
+@pytest.mark.slow
 def test_commands_may_be_applied_some_time_after_their_commit():
     textbook = solution("raft_textbook")
 

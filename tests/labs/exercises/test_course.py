@@ -15,8 +15,15 @@ from agentflow.labs.exercises.runner import Grader
 
 NAMES = [name for name in names() if name not in LABS + GLOMERS]  # those have their own test files
 SOLUTIONS = Path(__file__).parent / "solutions"
+SLOW = {("paxos", "AcceptsAnything"), ("paxos", "Forgets"), ("two_phase_commit", "Forgets")}
 WRONG = [
-    pytest.param(name, wrong, hint, id=f"{name}-{wrong.__name__}")
+    pytest.param(
+        name,
+        wrong,
+        hint,
+        id=f"{name}-{wrong.__name__}",
+        marks=pytest.mark.slow if (name, wrong.__name__) in SLOW else (),
+    )
     for name in NAMES
     for wrong, hint in runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")["WRONG"].items()
 ]
@@ -59,12 +66,15 @@ def outcomes():
         yield tried
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize("name", NAMES)
 def test_a_solution_earns_all_points(name, outcomes):
     solution = runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")[get(name).class_name]
     assert {each.test: each.hint for each in outcomes(name, solution) if not each.passed} == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "right"), RIGHT)
 def test_a_solution_in_another_style_earns_all_points(name, right, outcomes):
     assert {each.test: each.hint for each in outcomes(name, right) if not each.passed} == {}
@@ -122,6 +132,7 @@ def test_a_classic_mistake_loses_points(name, title, outcomes):
     assert loses_points(outcomes, name, classic(name, title))
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     "name",

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 import workload_solutions as solutions
+from slow_cases import with_slow
 from workload_solutions import ok
 
 from agentflow.labs import exercises
@@ -128,7 +129,7 @@ def part(name, number):
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("name", GLOMERS)
+@pytest.mark.parametrize("name", with_slow(GLOMERS, *(name for name in GLOMERS if name != "glomers_echo")))
 def test_a_submitted_reference_solution_earns_all_points_with_hidden_seeds_too(name, tmp_path):
     exercise, folder = exercises.get(name), tmp_path / "submissions"
     folder.mkdir()
@@ -140,6 +141,7 @@ def test_a_submitted_reference_solution_earns_all_points_with_hidden_seeds_too(n
     assert table.points.sum() > sum(test.points for test in exercise.tests)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "number", "node"),
     [
@@ -157,6 +159,7 @@ def test_a_solution_that_is_good_enough_for_one_part_passes_it(name, number, nod
     assert result.valid, str(result)
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     ("name", "number", "node", "hint"),

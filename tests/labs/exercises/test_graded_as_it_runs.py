@@ -17,6 +17,7 @@ import msgspec
 import networkx as nx
 import numpy as np
 import pytest
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
@@ -83,12 +84,20 @@ def with_node(experiment, node):
     return changed
 
 
-@pytest.mark.parametrize("name", EXPERIMENTS)
+@pytest.mark.parametrize(
+    "name",
+    with_slow(
+        EXPERIMENTS,
+        "perfect_detector without wait for a round trip",
+        "eventually_perfect_detector without wait longer after a mistake",
+    ),
+)
 def test_a_library_algorithm_has_the_same_run(name, grader):
     experiment = EXPERIMENTS[name]
     same(grader, experiment.node, lambda node: of_run(with_node(experiment, node).simulation(seed=1)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name",
     [pytest.param(name, marks=() if name.startswith(SEARCHED) else pytest.mark.long) for name in EXPERIMENTS],
@@ -225,6 +234,7 @@ def test_a_search_and_its_counterexample_are_the_same(node, options, holds, is_p
     assert same(grader, node, scenario)[:2] == (holds, is_proved)
 
 
+@pytest.mark.slow
 def test_a_graded_search_does_not_spend_its_seconds_waiting_for_a_busy_machine(grader, monkeypatch):
     hours = itertools.count(step=3600)
     monkeypatch.setattr("agentflow.runtime.search_clock.time", SimpleNamespace(monotonic=lambda: next(hours)))
@@ -249,6 +259,7 @@ class ReadsTheClock(Leader):
         self.at = ctx.now
 
 
+@pytest.mark.slow
 def test_the_seconds_of_a_search_do_not_count_toward_the_limit_of_its_test(grader):
     process = grader.open()
     process.take(ReadsTheClock)
@@ -619,6 +630,7 @@ def test_a_simulation_that_cannot_be_created_and_a_node_with_slots_are_explained
         exercise.check(type("Node", (), {"Role": type("Role", (), {"__slots__": (), "on_start": print})}))
 
 
+@pytest.mark.slow
 def test_solutions_get_only_the_modules_of_the_skeleton_and_a_test_may_not_change_them(tmp_path, monkeypatch):
     source = "import {0}\nclass Node:\n    def on_local(self, msg, ctx): ctx.reply({0}.LEASE)"
     (tmp_path / "in").mkdir()
@@ -651,6 +663,7 @@ class Node:
 """
 
 
+@pytest.mark.slow
 def test_a_refused_test_has_no_score_and_the_other_students_are_graded(tmp_path):
     def scenario(node, seed):
         assert af.Simulation(nodes={"a": functools.partial(node, [])}).ask("a", Packet(1)) == Packet(1)

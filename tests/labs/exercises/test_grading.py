@@ -60,6 +60,7 @@ def folder(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 def test_every_notebook_has_its_rows_with_points_or_a_reason(folder):
     made = grade(folder, CLOCK)
     assert list(made.columns) == ["student", "file", "test", "points", "possible", "passed", "seed", "hint"]
@@ -79,6 +80,7 @@ def test_every_notebook_has_its_rows_with_points_or_a_reason(folder):
     assert "it begins with <html>" in hints["page"]
 
 
+@pytest.mark.slow
 def test_the_command_writes_a_file_that_a_spreadsheet_opens_as_text(folder, capsys, monkeypatch):
     monkeypatch.setattr("agentflow.cli.grade.get", lambda name: CLOCK)
     for name in ("Jürgen Groß, Übung 1.ipynb", "page.ipynb"):
@@ -167,6 +169,7 @@ def test_every_file_or_folder_is_a_student_except_clutter_notes_and_imported_mod
     assert set(needed_files(found[-1])) == {"ngmia_13_346_clock.ipynb", "tools.py"}
 
 
+@pytest.mark.slow
 def test_a_solution_in_another_kind_of_file_earns_its_points_once(tmp_path):
     exported = f"# In[1]:\n\n1 / 0\n\n# In[2]:\n\nget_ipython().system('ls')\n{SOLUTION}\n# Größe"
     files = {
@@ -191,6 +194,7 @@ def test_a_solution_in_another_kind_of_file_earns_its_points_once(tmp_path):
     assert snapshot(tmp_path) == before
 
 
+@pytest.mark.slow
 def test_each_notebook_has_rows_and_of_other_files_the_best_counts(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("agentflow.cli.grade.get", lambda name: CLOCK)
     partial = f"{SOLUTION}\nLamportClock = CountsMessagesAlone"

@@ -104,6 +104,7 @@ OTHER_STYLES = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     "files",
@@ -125,6 +126,7 @@ def test_a_leader_may_announce_a_commit_at_once(failure):
     assert failure(exercises.get("raft"), node, "commands are applied in order") is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("style", [style for style in STYLES if style not in LABS])
 def test_another_style_passes_every_scenario(style):
     assert counterexample(lab_of(style), solution(style)) is None
@@ -196,7 +198,10 @@ def test_a_classic_mistake_loses_points_in_every_style(style, title):
     assert not re.search("NameError|AttributeError|TypeError", found)
 
 
-@pytest.mark.parametrize("title", ["ack_what_was_vouched_for", "a snapshot has the current term"])
+@pytest.mark.parametrize(
+    "title",
+    ["ack_what_was_vouched_for", pytest.param("a snapshot has the current term", marks=pytest.mark.slow)],
+)
 def test_an_entry_at_the_start_of_a_term_does_not_hide_a_mistake(title):
     noop = (
         *("0)\n                self.replicate(ctx)", "0)\n                self.propose(None, ctx)"),
@@ -256,6 +261,7 @@ def test_a_failure_has_its_seed_and_a_picture_of_terms_and_logs():
     assert af.diff(again, report.outcomes[0].sim).seq is None
 
 
+@pytest.mark.slow
 def test_a_search_is_replayed_for_a_view_service_that_reads_the_clock():
     lab, test = exercises.get("primary_backup"), "other orders of events"
     assert lab.replay(solution("primary_backup_styles"), test, 0) is None
@@ -317,6 +323,7 @@ def test_advice_follows_the_rule_that_broke(failure):
     assert found.hint.endswith("The log belongs in self.stable.")
 
 
+@pytest.mark.slow
 def test_the_grades_flag_a_renamed_copy_of_our_solution(tmp_path):
     (tmp_path / "ada.py").write_text(source_of("raft_styles", "Raft = Ticking"))
     (tmp_path / "bob.py").write_text(source_of("raft").replace("msg", "message"))
@@ -373,6 +380,8 @@ def test_an_exported_lab_uses_the_students_raft_or_else_ours(tmp_path):
     assert class_of(f"class Raft: ...\n{source}", "Store").Server.__bases__[0].__module__ == "__main__"
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.timeout(900)
 def test_grading_uses_each_students_own_raft(tmp_path):
     wrong = edited(source_of("raft"), "Raft", *lab_mistakes.RAFT["a majority settles"])
@@ -382,6 +391,7 @@ def test_grading_uses_each_students_own_raft(tmp_path):
     assert points.points["ada"] == points.possible["ada"] > points.points["bob"] > 0
 
 
+@pytest.mark.slow
 def test_a_solution_that_first_needs_a_drawn_number_in_a_later_stage_keeps_its_points():
     base = solution("primary_backup")
 

@@ -72,6 +72,7 @@ def points_of(cell, possible):
     return possible
 
 
+@pytest.mark.slow
 def test_a_test_cell_earns_what_the_class_deserves_whatever_the_notebook_configures(source, monkeypatch):
     monkeypatch.setenv("AGENTFLOW_SEEDS", str(source.parents[2] / "seeds.txt"))
     monkeypatch.setenv("NBGRADER_EXECUTION", "autograde")
@@ -143,6 +144,7 @@ def nbgrader(tmp_path):
     return run
 
 
+@pytest.mark.slow
 def test_nbgrader_makes_grades_and_exports_it(source, nbgrader):
     course = source.parents[2]
     nbgrader("generate_assignment", "week1")

@@ -24,6 +24,7 @@ def counterexample(node, name):
     return caught.value
 
 
+@pytest.mark.slow
 def test_a_paxos_that_forgets_its_promise_is_shown_the_steps_that_break_it():
     node = with_edits(REFERENCE, on_recover("self.stable['promised'] = (0, '')"))
     found = EXERCISE.check(node, test=CRASH).iloc[0]
@@ -41,6 +42,7 @@ def test_storage_is_not_blamed_for_a_failure_that_needs_no_restart(title):
     assert "stable" not in found.advice
 
 
+@pytest.mark.slow
 def test_old_promises_break_a_proposer_that_reuses_its_number_after_a_crash():
     edits = (*on_recover("self.stable['round'] = 0"), 'self.stable["promised"][0]) + 1', "0) + 1")
     found = counterexample(with_edits(REFERENCE, edits), CRASH)
@@ -48,6 +50,7 @@ def test_old_promises_break_a_proposer_that_reuses_its_number_after_a_crash():
     assert "nor use a ballot number twice" in found.advice
 
 
+@pytest.mark.slow
 def test_a_proposer_may_derive_its_number_from_its_promise_and_announce_the_outcome_once():
     node = with_edits(
         REFERENCE, (*on_recover("self.stable['round'] = 0"), 'ctx.set_timer("tell", 1)', "pass")
@@ -65,6 +68,7 @@ def test_a_promise_that_arrives_after_the_decision_must_not_start_phase_2_again(
     assert "late messages from" in str(found)
 
 
+@pytest.mark.slow
 def test_zero_is_a_value():
     node = with_edits(REFERENCE, REFERENCE.mistakes["takes a false value for none"])
     assert "compare with None" in counterexample(node, "what is chosen stays chosen").advice

@@ -47,6 +47,7 @@ def test_a_correct_raft_keeps_the_rules_in_a_sweep(style):
     assert list(table.verdict) == ["ok", "ok"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "style", ["raft", *(pytest.param(each, marks=pytest.mark.long) for each in RAFTS[1:])]
 )

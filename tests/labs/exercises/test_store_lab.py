@@ -45,6 +45,7 @@ def test_a_mistake_fails_with_the_harm_that_it_does(test, claim, title):
         run(test, title)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("design", ["heartbeats", "follower reads"])
 def test_other_designs_for_reads_pass(design):
     run("a minority does not reply", design)

@@ -75,6 +75,7 @@ def test_a_program_may_wait_for_a_service_and_a_peer_during_init_and_each_messag
     assert result.valid, result
 
 
+@pytest.mark.slow
 def test_a_killed_program_starts_again_with_init_and_its_topology(tmp_path):
     kill = af.Fault("crash", at=0.5, seconds=0.1, nodes=("n1",))
     options = {"seconds": 2, "rate": 30, "recovery": 0, "timeout": 1}

@@ -89,6 +89,7 @@ def test_a_wrong_solution_is_rejected(name, solution, options, words, seed):
     assert words in result.verdict.explanation
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("topology", "per_broadcast", "per_op", "stable_ms"),
     [

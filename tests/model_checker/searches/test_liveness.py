@@ -38,6 +38,7 @@ def exact(state):
     return all(node.detected == set(state.down) for node in state.values())
 
 
+@pytest.mark.slow
 def test_a_recovery_keeps_a_latency_below_that_of_the_default_network():
     nodes = dict.fromkeys("ab", detector(0.009))
     found = af.explore(nodes, properties=[exact], latency=0.003, crash=1, restart=False, **BRIEFLY)
@@ -120,6 +121,7 @@ def agree(state):
     return len({node.decision for node in state.correct.values()}) == 1
 
 
+@pytest.mark.slow
 def test_a_crash_within_a_broadcast_is_found_among_heartbeats_in_few_recoveries():
     nodes, do = dict.fromkeys("abc", FirstProposal), [("a", 1), ("b", 2), ("c", 3)]
     searches = (
@@ -198,7 +200,7 @@ def served(state):
     return not state["b"].wants
 
 
-@pytest.mark.parametrize("is_careful", [False, True])
+@pytest.mark.parametrize("is_careful", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_starvation_by_a_stale_message_is_found_among_nodes_that_never_rest(is_careful):
     node = type("Polls", (Polls,), {"is_careful": is_careful})
     found = af.explore(dict.fromkeys("ab", node), [("b", "lock")] * 3, [served], **BRIEFLY)
@@ -232,7 +234,9 @@ class Bounces(Ping):
         ctx.reply(msg)
 
 
-@pytest.mark.parametrize(("node", "seconds"), [(Ping, 3600), (Bounces, math.inf)])
+@pytest.mark.parametrize(
+    ("node", "seconds"), [(Ping, 3600), pytest.param(Bounces, math.inf, marks=pytest.mark.slow)]
+)
 def test_a_result_leads_with_what_was_not_proved_and_comes_once_no_more_can_be_learned(node, seconds):
     found = af.explore(dict.fromkeys("ab", node), [("a", 1)], [arrives], seconds=seconds)
     assert found.explanation == (
@@ -242,6 +246,7 @@ def test_a_result_leads_with_what_was_not_proved_and_comes_once_no_more_can_be_l
     assert "✓" not in found._repr_mimebundle_()["text/html"]
 
 
+@pytest.mark.slow
 def test_nodes_that_never_rest_get_all_of_the_time():
     begun = time.thread_time()
     assert af.explore(dict.fromkeys("ab", Bounces), [("a", 1)], [arrives], seconds=2)

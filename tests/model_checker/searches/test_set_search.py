@@ -134,7 +134,7 @@ def test_properties_see_the_same_states_as_without_reductions_and_a_path_replays
     ("name", "fault"),
     [
         ("set_search._Sets.check_dropped", lambda self: None),
-        ("set_search._Sets._covers", lambda self, number, other: True),
+        pytest.param("set_search._Sets._covers", lambda self, number, other: True, marks=pytest.mark.slow),
         ("set_search._includes", lambda inbox, other: len(inbox) >= len(other)),
         ("projection.Projection._view", lambda self, state: 0),
     ],
@@ -247,6 +247,7 @@ def test_sometimes_is_met_only_by_a_reachable_state(heard, is_reachable):
     assert bool(af.explore({"a": Listener, "b": Listener}, [("a", 0)], [wanted], seconds=60)) is is_reachable
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("only_sets")
 def test_paxos_with_a_crash_is_proved_unless_it_forgets_its_promises():
     assert algorithms.paxos.explore(duplicate=0, seconds=120).is_complete

@@ -96,6 +96,7 @@ def walks(problem):
             model = refine.model
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_a_replay_ends_in_the_state_of_its_walk(seed):
     nodes, options = generated(seed)

@@ -41,6 +41,7 @@ def test_one_refused_connection_is_counted_in_the_singular(cluster):
     assert TABLES["refused"](cluster).rows(reading)[0] == "1 connection"
 
 
+@pytest.mark.slow
 def test_a_click_kills_a_process_and_another_starts_it(cluster):
     view, said = cluster.watch(), []
     view.send = lambda content, buffers=None: said.append(content)

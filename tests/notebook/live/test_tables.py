@@ -117,6 +117,7 @@ ip.run_line_magic("agentflow", "status")
 """
 
 
+@pytest.mark.slow
 def test_the_magics_work_in_ipython(tmp_path):
     done = subprocess.run(
         [sys.executable, "-m", "IPython", "--no-banner", "--simple-prompt", "-c", MAGICS],

@@ -216,6 +216,7 @@ def test_the_handles_of_nodes_show_their_cards():
         assert "data:image/svg+xml" in handle._repr_mimebundle_()["text/html"]
 
 
+@pytest.mark.slow
 def test_no_view_loads_what_only_its_objects_need():
     code = "import sys, agentflow.notebook; print([m for m in ('sqlalchemy', 'pandas', 'matplotlib') if m in sys.modules])"
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)

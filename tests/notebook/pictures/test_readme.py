@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).resolve().parents[3]
 MAKE = ROOT / "notebooks" / "pictures" / "make.py"
 
@@ -13,6 +15,7 @@ def make(*options):
     return subprocess.run([sys.executable, str(MAKE), *options], capture_output=True, text=True, timeout=100)
 
 
+@pytest.mark.slow
 def test_the_pictures_show_what_the_script_draws():
     done = make("--check")
     assert done.returncode == 0, done.stderr

@@ -345,6 +345,7 @@ def test_plots_draw_on_an_axis_that_is_passed(sim, run):
     assert ax.texts
 
 
+@pytest.mark.slow
 def test_drawing_without_an_axis_imports_no_plotting_library(sim, run):
     import subprocess
     import sys

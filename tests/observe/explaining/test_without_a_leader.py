@@ -68,6 +68,7 @@ def mend(sim, said, leave_out=None):
     return ways
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 120, 20))
 def test_what_diagnose_names_is_what_it_takes(first):
     causes = set()

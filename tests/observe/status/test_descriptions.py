@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from polling import SOON
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow.notebook.live.runs.run import RunScene
@@ -62,7 +63,7 @@ WAYS = {
 }
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", with_slow(WAYS, "returned workflow"))
 def test_a_failure_names_its_input_however_the_steps_were_joined(sim, way):
     town = "<str>" if way == "runs" else "'oslo'"  # a single call has no other to differ from
     assert_described(WAYS[way](sim), f"fit(step(load({town})))")

@@ -185,6 +185,7 @@ def test_a_secret_does_not_differ_because_other_calls_lack_it_or_are_of_another_
     assert described(sim.submit(lambdas)) == "lambda(<str>)"
 
 
+@pytest.mark.slow
 def test_a_shared_secret_that_the_program_replaces_does_not_differ(tmp_path):
     login = {"word": "panther"}
     with small_cluster(home=str(tmp_path)) as cluster:

@@ -124,6 +124,7 @@ def generated_flow(seed):
     return flow
 
 
+@pytest.mark.slow
 def test_what_is_said_about_more_slots_holds_when_a_generated_graph_gets_them():
     seen = set()
     for seed in (*range(30), 63):  # the last has a chain that more slots shorten

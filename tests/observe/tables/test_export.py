@@ -11,6 +11,7 @@ import pandas as pd
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from slow_cases import with_slow
 
 import agentflow as af
 from agentflow._util.rows import Rows
@@ -184,7 +185,7 @@ PARTS += [
 PARTS += ["-1", "+1e5", "nan", "NA", "None", "<b>", "&amp;", "a", "1"]
 
 
-@pytest.mark.parametrize("form", FORMATS)
+@pytest.mark.parametrize("form", with_slow(FORMATS, "xlsx"))
 @settings(max_examples=60)
 @given(texts=st.lists(st.lists(st.sampled_from(PARTS), max_size=5).map("".join), max_size=8))
 @example(texts=PARTS)

@@ -33,6 +33,7 @@ def clients(cluster):
 # --- several clients ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_two_clients_share_runs_keys_and_locks(clients):
     one, other = clients
     run = one.submit(pow, 2, 3, idempotency_key="cube").wait(SOON)
@@ -67,6 +68,7 @@ def test_a_run_that_another_client_released_says_so_and_advises_no_retry(clients
             again()
 
 
+@pytest.mark.slow
 def test_a_run_that_has_ended_does_not_look_unfinished_to_a_new_client(cluster):
     runs = [cluster.map(abs, range(100)).wait(SOON) for _ in range(3)]
     with af.Cluster(home=cluster.home) as other:
@@ -148,7 +150,7 @@ def test_a_module_beside_the_program_is_imported_by_the_workers(cluster, group, 
     assert type(caught.value.__cause__) is module.Odd
 
 
-@pytest.mark.parametrize("group", ["default", "processes"])
+@pytest.mark.parametrize("group", ["default", pytest.param("processes", marks=pytest.mark.slow)])
 def test_a_module_that_was_edited_is_imported_anew_for_the_next_run(cluster, group, tmp_path, monkeypatch):
     name = f"edited_{group}"
     file = tmp_path / f"{name}.py"
@@ -165,7 +167,7 @@ def test_a_module_that_was_edited_is_imported_anew_for_the_next_run(cluster, gro
     assert cluster.submit(flow).result(timeout=SOON) is True
 
 
-@pytest.mark.parametrize("group", ["default", "processes"])
+@pytest.mark.parametrize("group", ["default", pytest.param("processes", marks=pytest.mark.slow)])
 def test_what_a_process_made_once_is_there_for_the_next_run(cluster, group):
     @af.once_per_process
     def model():
@@ -265,6 +267,7 @@ def test_an_argument_that_no_cluster_has_is_a_type_error(cluster):
 # --- opening what is broken ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_cluster_that_lost_its_majority_gets_it_back_when_it_is_opened(tmp_path):
     with af.Cluster(masters=3, workers=1, home=tmp_path) as first:
         run = first.submit(pow, 2, 3).wait(SOON)
@@ -284,6 +287,7 @@ def test_a_cluster_that_lost_its_majority_gets_it_back_when_it_is_opened(tmp_pat
     until(lambda: not left(), left)  # a supervisor exits after its last node
 
 
+@pytest.mark.slow
 def test_a_cluster_whose_masters_are_cut_off_can_be_opened_and_healed(tmp_path, monkeypatch):
     monkeypatch.setattr(home_site, "ELECTION_SECS", 2.0)
     with af.Cluster(masters=3, workers=1, home=tmp_path) as first:

@@ -105,6 +105,7 @@ def test_making_a_certificate_again_repairs_the_folder_of_a_node_on_another_mach
     assert Credentials(tmp_path / "m1").name == "m1"
 
 
+@pytest.mark.slow
 def test_the_steps_in_the_error_bring_back_the_runs_of_a_home_that_lost_all_its_small_files(tmp_path):
     with af.Cluster(masters=1, workers=1, home=tmp_path) as cluster:
         run_id = cluster.submit(pow, 2, 3).wait(SOON).id
@@ -135,6 +136,7 @@ def test_the_steps_in_the_error_bring_back_the_runs_of_a_home_that_lost_all_its_
             cluster.shutdown()
 
 
+@pytest.mark.slow
 def test_a_home_whose_master_cannot_start_says_why_without_waiting_for_an_election(home):
     home.disk_of("master-1").write_bytes(b"no database" * 1000)
     try:

@@ -81,6 +81,7 @@ def test_a_home_refuses_another_setting_than_its_cluster_has(tmp_path, field, va
         af.Cluster(home=tmp_path, **{field: value})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [None, "open already"])
 def test_a_number_that_equals_the_default_is_refused_like_any_other(tmp_path, name):
     made = {"masters": 1, "workers": 0, "max_tasks": 1, "seed": 1}
@@ -117,6 +118,7 @@ def test_a_changed_home_has_the_settings_of_one_that_was_made_so(tmp_path, field
     assert changed_settings(tmp_path, changed, there, {}) == (changed, ())
 
 
+@pytest.mark.slow
 def test_settings_of_a_running_home_change_unless_a_run_would_be_interrupted(tmp_path):
     health = af.HealthCheckConfig(heartbeat_interval_secs=0.5, suspect_after_secs=1.5, offline_after_secs=77)
     with af.Cluster(masters=1, workers=1, home=tmp_path, executor="processes") as first, ExitStack() as stack:
@@ -183,6 +185,7 @@ def test_a_home_changes_only_for_other_raft_settings_however_it_stores_them(tmp_
     assert af.RaftConfig(**changed.raft) == other.replace(peers=made.masters)
 
 
+@pytest.mark.slow
 def test_a_home_that_stores_every_raft_field_opens(tmp_path):
     Home(tmp_path).found(lambda: with_every_raft_field(new_settings(**{**USUAL, "masters": 1, "workers": 1})))
     with af.Cluster(home=tmp_path) as cluster, ExitStack() as stack:

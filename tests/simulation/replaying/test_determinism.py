@@ -18,6 +18,7 @@ print(sim.run_for(10).trace.digest())
 """
 
 
+@pytest.mark.slow
 def test_the_hash_seed_of_the_process_does_not_matter():
     digests = {
         subprocess.run(
@@ -32,6 +33,7 @@ def test_the_hash_seed_of_the_process_does_not_matter():
     assert len(digests) == 1
 
 
+@pytest.mark.slow
 def test_a_run_with_everything_in_it_proves_itself(busy):
     sim = busy(until=8).run_for(10)
     verdict = sim.prove_deterministic()

@@ -102,6 +102,7 @@ def test_what_does_not_fit_is_left_out_with_a_warning():
         af.Simulation.replay(cluster)
 
 
+@pytest.mark.slow
 def test_only_a_live_cluster_whose_trace_is_complete_can_be_replayed(tmp_path):
     with pytest.raises(af.InvalidConfig, match="pass a live cluster"):
         af.Simulation.replay(af.Simulation(masters=1))

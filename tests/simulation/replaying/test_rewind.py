@@ -15,7 +15,7 @@ def prefix(sim, count):
     return hashes(list(sim.trace)[:count])
 
 
-@pytest.mark.parametrize("to", [0.0, 3.2, 9.999, 15.0, 19.5])
+@pytest.mark.parametrize("to", [0.0, 3.2, 9.999, 15.0, pytest.param(19.5, marks=pytest.mark.slow)])
 def test_the_past_is_the_same_to_the_byte(busy, to):
     sim = busy(until=18).run_for(20)
     whole = list(sim.trace)
@@ -27,6 +27,7 @@ def test_the_past_is_the_same_to_the_byte(busy, to):
     assert prefix(sim, count) == before
 
 
+@pytest.mark.slow
 def test_the_same_future_follows_from_a_past_that_nobody_changed(busy):
     sim = busy(until=18).run_for(20)
     digest = sim.trace.digest()
@@ -35,6 +36,7 @@ def test_the_same_future_follows_from_a_past_that_nobody_changed(busy):
         assert sim.trace.digest() == digest
 
 
+@pytest.mark.slow
 def test_copies_on_the_way_do_not_change_the_past(busy):
     sim = busy(until=18).run_for(20)
     sim.rewind(10)
@@ -183,6 +185,7 @@ def test_a_run_submitted_later_is_lost():
 # --- branches ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_branches_share_the_past_and_nothing_else(busy):
     sim = busy(until=10, nemesis="").run_for(5)
     other = sim.branch()
@@ -302,6 +305,7 @@ def test_a_request_goes_back_with_its_simulation(elected):
     assert not asked.done, "an old handle does not show a new answer"
 
 
+@pytest.mark.slow
 def test_a_request_has_the_same_answer_after_the_same_past(busy):
     sim = busy(until=18).run_for(10)
     asked = sim.request("c", "cas", "own", None, [1])

@@ -62,6 +62,7 @@ def written(make, *properties):
     return sim.run_for(5).check(*properties).to_test()
 
 
+@pytest.mark.slow
 def test_pytest_fails_on_the_bug_and_passes_when_it_is_mended(cell, tmp_path):
     text = written(cell.Candidate, cell.one_leader)
     (tmp_path / "test_bug.py").write_text(text)

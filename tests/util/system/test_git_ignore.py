@@ -52,6 +52,7 @@ def delete_gitignores():
     assert untracked()
 
 
+@pytest.mark.slow
 def test_a_home_in_a_project_neither_hides_nor_changes_the_users_files(tmp_path):
     folders = ("agents", "nodes", "output", "values", "variables", "disks")
     mine = write("etl/.gitignore", "etl/certs/web/key.pem", *[f"etl/{each}/user.py" for each in folders])

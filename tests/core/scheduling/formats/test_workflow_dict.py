@@ -135,6 +135,7 @@ def same(one, two):
     assert bare(two.ends()) == bare(one.ends())
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(workflows())
 def test_nothing_is_lost_there_and_back(flow):
@@ -144,6 +145,7 @@ def test_nothing_is_lost_there_and_back(flow):
     assert again.to_dict() == data
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(workflows())
 def test_nothing_is_lost_through_json(flow):

@@ -7,6 +7,8 @@ import subprocess
 import sys
 import textwrap
 
+import pytest
+
 from agentflow.labs.exercises import Exercise, Limits, Test, grade
 
 ANY_CLASS = Exercise(
@@ -109,6 +111,7 @@ def classes_when_graded(tmp_path, cells):
     return set((tmp_path / "graded.txt").read_text().split())
 
 
+@pytest.mark.slow
 def test_cells_of_every_style_define_the_same_classes_as_in_a_plain_ipython_shell(tmp_path):
     cells = [
         form(f"{before}\nclass C{number}:  # why?\n    pass\n{after}")
@@ -128,6 +131,7 @@ def test_cells_of_every_style_define_the_same_classes_as_in_a_plain_ipython_shel
     assert classes_when_graded(tmp_path, cells) == expected
 
 
+@pytest.mark.slow
 def test_what_the_grader_skips_or_refuses_does_not_end_its_cell(tmp_path):
     trace = tmp_path / "a process ran"
     touch = f"touch '{trace}'"
@@ -164,10 +168,12 @@ def test_waiting_for_ever_does_not_hide_the_class(tmp_path):
     assert graded(tmp_path, [f"import asyncio\n{wait}\n{wait}\nclass Node: pass"]).passed.all()
 
 
+@pytest.mark.slow
 def test_many_slow_experiments_do_not_use_up_the_time_of_the_notebook(tmp_path):
     assert graded(tmp_path, [*["while True: pass"] * 31, "class Node: pass"]).passed.all()
 
 
+@pytest.mark.slow
 def test_the_reason_names_the_error_in_the_cell_of_the_class_and_what_was_not_run(tmp_path):
     [hint] = graded(
         tmp_path, ["1 / 0", "%pip install --no-index x", "%precision 2\nclass Node\n    pass"]

@@ -104,7 +104,9 @@ class HoldsWhatIsNoData(Echo):
 @pytest.mark.parametrize(
     ("node", "reason"),
     [
-        (Loops, "it computed for more than 0.5 s; is there an infinite loop?"),
+        pytest.param(
+            Loops, "it computed for more than 0.5 s; is there an infinite loop?", marks=pytest.mark.slow
+        ),
         (Sleeps, "a callback may not wait (time.sleep)"),
         (Asks, "a node cannot ask for input"),
         (Exits, "on 'hi' from its user at t=0 s, a raised SystemExit: bye"),

@@ -49,6 +49,7 @@ def test_a_test_that_takes_nine_times_its_cpu_limit_by_the_wall_clock_passes(wal
     assert delayed_by(wall, 540).check(Echo).score == 2
 
 
+@pytest.mark.slow
 def test_a_test_that_reaches_only_the_wall_clock_limit_is_not_scored_and_says_so(wall, tmp_path):
     (tmp_path / "ann.py").write_text(ECHO)
     exercise = delayed_by(wall, 601)
@@ -107,9 +108,9 @@ class NeverRests:
 @pytest.mark.parametrize(
     ("node", "hint"),
     [
-        (CatchesEverything, "did not return within 1 s"),
+        pytest.param(CatchesEverything, "did not return within 1 s", marks=pytest.mark.slow),
         (Polls, "did not return within 1 s"),
-        (NeverRests, "took more than 4 s of CPU time"),
+        pytest.param(NeverRests, "took more than 4 s of CPU time", marks=pytest.mark.slow),
     ],
 )
 def test_an_endless_loop_fails_whatever_the_wall_clock_says(node, hint, wall):

@@ -252,6 +252,7 @@ def test_who_looks_at_heartbeats_sees_them_fly(sim, player):
     assert sim.now - then - without < without / 5
 
 
+@pytest.mark.slow
 def test_a_long_burst_is_shown_faster_and_faster():
     sim = af.Simulation(masters=3, seed=7)
     sim.run_until(lambda s: s.leader)

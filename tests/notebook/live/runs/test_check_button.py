@@ -110,6 +110,7 @@ def test_a_verdict_escapes_the_values_that_it_shows(cluster):
     assert "<img" not in html
 
 
+@pytest.mark.slow
 def test_the_cause_of_a_failure_says_if_only_processes_have_raised_it(cluster):
     run = cluster.map(int, list("abc"), executor="processes").wait()
     (cause,) = snapshot(RunScene(run))["causes"]

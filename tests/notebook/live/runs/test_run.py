@@ -96,6 +96,7 @@ def test_an_attempt_is_told_once(sim):
     assert [row for piece in scene.history() for row in piece["rows"]] == told
 
 
+@pytest.mark.slow
 def test_the_last_snapshot_of_a_run_needs_nothing_that_was_sent_before(sim):
     """A page that was loaded anew gets that one alone."""
     flow = af.Workflow("many")
@@ -112,6 +113,7 @@ def test_the_last_snapshot_of_a_run_needs_nothing_that_was_sent_before(sim):
         assert data["attempts"] == 2 * ROWS + 1
 
 
+@pytest.mark.slow
 def test_attempts_that_wait_to_be_sent_leave_no_gap_in_the_timeline(sim):
     flow = af.Workflow("fast")
     flow.map(abs, range(ROWS + 300), duration=0.002)

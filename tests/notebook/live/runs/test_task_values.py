@@ -32,7 +32,15 @@ def cluster():
         yield cluster
 
 
-@pytest.mark.parametrize("place", ["threads", "processes", "home", "objects"])
+@pytest.mark.parametrize(
+    "place",
+    [
+        "threads",
+        pytest.param("processes", marks=pytest.mark.slow),
+        pytest.param("home", marks=pytest.mark.slow),
+        "objects",
+    ],
+)
 def test_values_are_shown_as_submitted_and_a_large_one_only_if_it_is_in_memory(place, tmp_path):
     where = {place: str(tmp_path)} if place in ("home", "objects") else {"executor": place}
     flow, settings = af.Workflow("sales"), {"rate": 2}

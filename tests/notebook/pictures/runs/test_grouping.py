@@ -125,6 +125,7 @@ def executed(flow):
     return status.ids, status.needs, status.functions
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeds", [range(30), pytest.param(range(30, 400), marks=pytest.mark.long)])
 def test_the_laws_hold_for_generated_workflows(seeds):
     for seed in seeds:
