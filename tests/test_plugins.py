@@ -1,13 +1,14 @@
-"""The plugins in `support` isolate files, retry few tests, end hangs, notice logged exceptions, and select and order files."""
+"""The plugins in `support` isolate files, retry few tests, end hangs, notice logged exceptions, and select, order and time tests."""
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
 
 import pytest
-from suites import TESTS
+from suites import ROOT, TESTS
 
 FAILS_ONCE = """
 import pytest
@@ -111,6 +112,7 @@ def test_expected():
 """
 
 
+@pytest.mark.slow
 def test_an_exception_on_the_loop_fails_a_test_that_does_not_expect_it_without_a_retry(tmp_path):
     (tmp_path / "test_logs.py").write_text(LOGS)
     output = run_pytest(tmp_path).stdout
@@ -161,6 +163,7 @@ def passed(done):
     return re.findall(r"^PASSED tests/(\S+)", done.stdout, re.M)
 
 
+@pytest.mark.slow
 def test_a_file_that_is_not_listed_is_extended_and_the_standard_suite_imports_nothing_for_it(tmp_path):
     listed, others = "core/raft/test_log.py", ["core/raft/test_new.py", "new/test_other.py"]
     files = dict.fromkeys([listed, *others], "def test(): pass")
@@ -169,6 +172,7 @@ def test_a_file_that_is_not_listed_is_extended_and_the_standard_suite_imports_no
     assert passed(run_suites(tmp_path, broken, "--suite=standard")) == [f"{listed}::test"]
 
 
+@pytest.mark.slow
 def test_a_seed_shuffles_whole_files_after_the_slowest_and_another_file_does_not_change_their_order(tmp_path):
     files = dict.fromkeys([*(f"test_{number}.py" for number in range(8)), "test_notebooks.py"], PASSES)
     done = run_suites(tmp_path / "one", files, "--shuffle=1")
@@ -191,12 +195,14 @@ def test(size): pass
 """
 
 
+@pytest.mark.slow
 def test_a_case_is_deselected_for_the_mark_long_and_not_for_its_name(tmp_path):
     files = {"test_sizes.py": SIZES}
     assert passed(run_suites(tmp_path, files, "--no-skips")) == ["test_sizes.py::test[long]"]
     assert len(passed(run_suites(tmp_path, files, "--long"))) == 2
 
 
+@pytest.mark.slow
 def test_a_skipped_test_or_file_fails_only_a_run_with_no_skips(tmp_path):
     files = {
         "test_one.py": "import pytest\ndef test(): pytest.skip('no database')",
@@ -207,6 +213,93 @@ def test_a_skipped_test_or_file_fails_only_a_run_with_no_skips(tmp_path):
     assert done.returncode == 1
     assert "tests/test_one.py::test: Skipped: no database" in done.stdout
     assert "tests/test_whole.py: Skipped: could not import 'not_installed'" in done.stdout
+
+
+def test_no_importorskip_allows_a_skip_unless_a_library_is_missing(tmp_path):
+    files = {"test_one.py": "import pytest\ndef test(): pytest.skip('no database')"}
+    assert run_suites(tmp_path, files, "--no-importorskip").returncode == 0
+    files = {"test_two.py": "import pytest\ndef test(): pytest.importorskip('not_installed')"}
+    done = run_suites(tmp_path, files, "--no-importorskip", "-n1")
+    assert done.returncode == 1
+    assert re.findall(r"this skip fails the run: (\S+):", done.stdout) == ["tests/test_two.py::test"]
+
+
+MARKED = """
+import pytest
+
+slow, smoke = pytest.mark.slow, pytest.mark.smoke
+MARKS = {"none": [], "slow": [slow], "smoke": [smoke], "both": [slow, smoke], "long": [slow, pytest.mark.long]}
+
+@pytest.mark.parametrize("marks", [pytest.param(name, marks=marks) for name, marks in MARKS.items()])
+def test(marks): pass
+"""
+
+
+def selections_in(*scripts):
+    """Return the options with which some scripts of CI select the tests that they run."""
+    if not (ROOT / ".ci").exists():
+        pytest.skip("a source distribution has no .ci")
+    lines = [line for name in scripts for line in (ROOT / ".ci" / name).read_text().splitlines()]
+    running = "\n".join(line for line in lines if "--collect-only" not in line)
+    return [shlex.split(each) for each in re.findall(r'--suite \w+(?: -m "[^"]+")?', running)]
+
+
+def test_a_slow_test_waits_for_the_release_unless_it_is_smoke_or_standard(tmp_path):
+    standard, extended = "core/raft/test_log.py", "core/raft/test_new.py"
+    files = dict.fromkeys([standard, extended], MARKED)
+
+    def run_by(*scripts):
+        runs = [run_suites(tmp_path, files, *options) for options in selections_in(*scripts)]
+        return [test for done in runs for test in passed(done)]
+
+    assert run_by("setup", "run") == [
+        *(f"{standard}::test[{marks}]" for marks in ("none", "slow", "smoke", "both")),
+        *(f"{extended}::test[{marks}]" for marks in ("none", "smoke", "both")),
+    ]
+    assert run_by("release") == [f"{extended}::test[slow]"]
+
+
+def collected(*options):
+    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", *options]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return re.findall(r"^\S+::.+", done.stdout, re.M)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_two_scripts_together_run_every_test_of_the_project_once():
+    selected = [test for options in selections_in("setup", "run", "release") for test in collected(*options)]
+    assert sorted(selected) == sorted(collected())
+
+
+COSTLY = """
+import subprocess, sys
+import pytest
+
+def spin_in_a_child(seconds):
+    subprocess.run([sys.executable, "-Sc", f"import time\\nwhile time.process_time() < {seconds}: pass"], check=True)
+
+@pytest.fixture
+def server(): spin_in_a_child(0.1)
+
+@pytest.mark.parametrize("number", range(12))
+def test_cheap(number): pass
+
+def test_costly(server): pass
+
+@pytest.mark.slow
+def test_marked(server): pass
+"""
+
+
+def test_the_ten_costliest_tests_without_a_mark_are_listed_with_the_time_of_their_children(tmp_path):
+    (tmp_path / "test_costly.py").write_text(COSTLY)
+    done = run_pytest(tmp_path, "--cpu-times", "-n1", plugins=("cpu_times", "xdist.plugin"))
+    listed = re.findall(r"^ *(\S+) s, +(\S+) s of it in fixtures  test_costly.py::(\w+)", done.stdout, re.M)
+    assert [name for *_, name in listed] == ["test_costly", *9 * ["test_cheap"]], done.stdout
+    total, in_fixtures, _ = listed[0]
+    assert float(total) >= float(in_fixtures) >= 0.1
 
 
 def test_a_library_that_is_imported_during_collection_finds_the_garbage_collector_enabled(tmp_path):

@@ -1,42 +1,38 @@
-# The quick checks. The extended suite and the other versions of Python are in .ci/run and .ci/release.
+# .ci/run for every change. The slow tests run once a week, and when the workflow is started by hand.
 name: checks
 
 on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * 1"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 jobs:
   check:
-    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 20
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - name: lint
-            extra: dev
-            command: ruff check . && ruff format --check . && lint-imports
-          - name: types
-            extra: test  # mypy reads the types of the optional libraries
-            command: mypy
-          - name: standard suite
-            extra: dev
-            command: python -m pytest -q -n logical --suite standard --no-skips --shuffle 1
+    timeout-minutes: 120
+    # The scripts install Debian's packages, as root.
+    container:
+      image: python:3.11-bookworm
+      # The tests wait for orphans to be reaped, and keep large arrays and databases in /dev/shm.
+      options: --init --shm-size 4g
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: mamba-org/setup-micromamba@v2
         with:
-          python-version: "3.11"
-      - run: python -m pip install -q -e '.[${{ matrix.extra }}]'
-      - run: ${{ matrix.command }}
+          init-shell: none
+      - if: github.event_name == 'push' || github.event_name == 'pull_request'
+        run: .ci/run
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: .ci/release slow

@@ -6,6 +6,7 @@
 import ctypes
 import os
 import platform
+import signal
 import struct
 import subprocess
 import sys
@@ -32,9 +33,10 @@ class CpuClock:
         before, self._last = self._last, self._read()
         return self._last - before
 
-    @property
-    def unit(self):
-        return "s of CPU time" if self.counts_daemons else "s of CPU time without daemons"
+    def describe(self, seconds):
+        """Return a measured time in minutes, and say what it lacks."""
+        scope = "" if self.counts_daemons else " without daemons"
+        return f"{seconds / 60:.1f} CPU minutes{scope}"
 
     def _read(self):
         if self._counter is None:
@@ -58,8 +60,12 @@ def open_task_clock():
 
 def main(name, *command):
     clock, start = CpuClock(), time.monotonic()
+    # Ctrl-C reaches the command too. `subprocess.call` would kill it before it has cleaned up.
+    if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
+        signal.signal(signal.SIGINT, lambda number, frame: None)
     status = subprocess.call(command)
-    print(f"-- {name} took {time.monotonic() - start:.0f} s, and {clock.lap():.0f} {clock.unit}")
+    minutes = (time.monotonic() - start) / 60
+    print(f"-- {name} took {minutes:.1f} minutes, and {clock.describe(clock.lap())}")
     return status
 
 
