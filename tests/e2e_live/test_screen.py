@@ -47,6 +47,8 @@ def test_a_clicks_line_and_alerts_are_within_sight_and_move_no_button(sheet):
     assert book.run()
     panel, line = book.at("af-cluster"), book.at("af-line")
     expect(panel).to_contain_text("16 running")
+    # Milliseconds are wider than seconds, so a long name takes one more line until its run is a second old.
+    expect(panel.get_by_role("group", name="runs")).not_to_contain_text(re.compile(r"\d ms"))
     for button, call, alerts in [
         ("kill worker-4", "kill('worker-4')", "worker-4"),
         ("kill leader", "kill('master-", "master-"),
