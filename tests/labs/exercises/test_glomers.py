@@ -35,9 +35,11 @@ class IdsFromTheOracle:
         ctx.reply(ok(msg, id=(await ctx.call("lin-tso", {"type": "ts"}))["ts"]))
 
 
-class FloodToAll(solutions.Flood):
+class FloodToMany(solutions.Flood):
+    """Sends a little more than the trial of one second allows."""
+
     def on_topology(self, msg, source, ctx):
-        self.neighbours = ctx.peers
+        self.neighbours = sorted(ctx.peers, key=lambda peer: peer < ctx.id)[:12]
         ctx.reply(ok(msg))
 
 
@@ -104,7 +106,7 @@ WRONG = [
         r"the median stable latency is [\d,]+ ms; the target is under 400 ms",
         (),
     ),
-    ("broadcast", "3d", FloodToAll, r"\d+ messages per operation in the first second", ()),
+    ("broadcast", "3d", FloodToMany, r"\d+ messages per operation in the first second", ()),
     ("broadcast", "3d", StarWithoutRetries, "lost", long),
     ("broadcast", "3e", solutions.Flood, r"^2\d\.\d messages per operation; the target is under 20\.", long),
     ("broadcast", "3e", SlowStar, r"worst stable latency is [\d,]+ ms; the target is under 2,000 ms", long),

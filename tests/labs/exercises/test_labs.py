@@ -323,13 +323,19 @@ def test_advice_follows_the_rule_that_broke(failure):
     assert found.hint.endswith("The log belongs in self.stable.")
 
 
+def with_one_test(name, test):
+    lab = exercises.get(name)
+    tests = [each for each in lab.tests if each.name == test]
+    return exercises.Exercise(
+        name="short", statement=lab.statement, skeleton=lab.skeleton, tests=tests, limits=lab.limits
+    )
+
+
 @pytest.mark.slow
 def test_the_grades_flag_a_renamed_copy_of_our_solution(tmp_path):
     (tmp_path / "ada.py").write_text(source_of("raft_styles", "Raft = Ticking"))
     (tmp_path / "bob.py").write_text(source_of("raft").replace("msg", "message"))
-    raft = exercises.get("raft")
-    short = exercises.Exercise(name="short", statement="Elect.", skeleton=raft.skeleton, tests=raft.tests[:1])
-    table = exercises.grade(tmp_path, short)
+    table = exercises.grade(tmp_path, with_one_test("raft", exercises.get("raft").tests[0].name))
     assert table.passed.all()
     assert ["resembles" in hint for hint in table.hint] == [False, True]
 
@@ -382,13 +388,13 @@ def test_an_exported_lab_uses_the_students_raft_or_else_ours(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.smoke
-@pytest.mark.timeout(900)
 def test_grading_uses_each_students_own_raft(tmp_path):
     wrong = edited(source_of("raft"), "Raft", *lab_mistakes.RAFT["a majority settles"])
     (tmp_path / "ada.py").write_text(source_of("store"))
     (tmp_path / "bob.py").write_text(source_of(wrong, "store"))
-    points = exercises.grade(tmp_path, "store").groupby("student")[["points", "possible"]].sum()
-    assert points.points["ada"] == points.possible["ada"] > points.points["bob"] > 0
+    ada, bob = exercises.grade(tmp_path, with_one_test("store", "a minority does not reply")).itertuples()
+    assert ada.points == ada.possible > bob.points
+    assert "is committed, but no majority has it" in bob.hint
 
 
 @pytest.mark.slow

@@ -1,5 +1,6 @@
 """A student's cells define under the grader what they define in IPython."""
 
+import copy
 import itertools
 import json
 import os
@@ -97,11 +98,11 @@ def with_listing(cells, file):
     return ["import asyncio, os", *cells, f"with open({str(file)!r}, 'w') as file: file.write({names})"]
 
 
-def graded(folder, cells):
+def graded(folder, cells, exercise=ANY_CLASS):
     notebook = {"cells": [{"cell_type": "code", "source": cell} for cell in cells]}
     write(folder / "ann", {**BESIDE, "work.ipynb": json.dumps(notebook)})
     before = sorted(folder.rglob("*"))
-    table = grade(folder, ANY_CLASS)
+    table = grade(folder, exercise)
     assert sorted(folder.rglob("*")) == before
     return table
 
@@ -170,7 +171,9 @@ def test_waiting_for_ever_does_not_hide_the_class(tmp_path):
 
 @pytest.mark.slow
 def test_many_slow_experiments_do_not_use_up_the_time_of_the_notebook(tmp_path):
-    assert graded(tmp_path, [*["while True: pass"] * 31, "class Node: pass"]).passed.all()
+    hurried = copy.copy(ANY_CLASS)
+    hurried.limits = Limits(callback_seconds=0.4, seconds=15)  # less than the 2 s of each of eight cells
+    assert graded(tmp_path, [*["while True: pass"] * 8, "class Node: pass"], hurried).passed.all()
 
 
 @pytest.mark.slow
