@@ -372,6 +372,16 @@ def test_a_folder_counts_by_the_files_in_it(cluster, tmp_path):
         assert cluster.submit(read, af.File(tmp_path)).result() == text
 
 
+def test_a_folder_counts_by_the_names_of_its_files_too(cluster, tmp_path):
+    def months(folder):
+        return os.listdir(folder)
+
+    (tmp_path / "may").write_text("the same")
+    assert cluster.submit(months, af.File(tmp_path)).result() == ["may"]
+    (tmp_path / "may").rename(tmp_path / "june")
+    assert cluster.submit(months, af.File(tmp_path)).result() == ["june"]
+
+
 # --- runs that the cache answers ------------------------------------------------------------------------------
 
 

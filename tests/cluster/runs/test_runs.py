@@ -800,3 +800,13 @@ def test_the_queue_in_numbers_is_what_went_through_it():
     assert (after.depth, after.dequeued, after.oldest_s) == (0, 12, 0.0)
     assert 3.5 < after.wait_p99_s < 5
     assert after.wait_mean_s == pytest.approx(waits.mean(), abs=0.2)
+
+
+def test_the_quantiles_of_the_waits_do_not_depend_on_which_came_last():
+    sim = af.Simulation(masters=1, workers=1, max_tasks=1, seed=4)
+    sim.map(abs, range(3), duration=2).wait()  # they wait for 0, 2 and 4 s
+    for number in range(2):
+        sim.submit(abs, number).wait()
+    stats = sim.queue_stats()
+    assert stats.wait_p50_s == pytest.approx(0, abs=0.5)
+    assert stats.wait_p99_s == pytest.approx(4, abs=0.5)
