@@ -72,9 +72,11 @@ def test_a_cluster_keeps_its_promises_under_every_fault(kind):
     assert said["ok"], described(said)
 
 
+@pytest.mark.timeout(1500)
 def test_commands_that_take_effect_twice_are_found():
     """A master forgets which commands of a client it has applied; that shows when an answer is lost and one asks again."""
-    for seed in range(8):
+    # The runs are in real time, and about one in eight shows it. So forty miss it once in two hundred times.
+    for seed in range(40):
         said = tried(
             "--kind", "kernel", "--seconds", 10, "--seed", seed, "--faults", "loss", mutant="sessions"
         )
