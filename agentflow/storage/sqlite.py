@@ -28,13 +28,14 @@ from agentflow.storage.base import check_stored, check_write, damaged, failed, p
 from agentflow.storage.database_lock import connect_exclusively
 
 _APPLICATION = 0x61664453  # "afDS", in the file's header
-_VERSION = 9
+_VERSION = 10
 """The file format. All formats have the same tables and columns.
 
 Older releases would derive different task placements from a log of format 2, cannot read the identity
 in format 3, and would ignore the rate limits and shared slots in format 4 and the scheduler's rules in format 5.
 From a log of format 6 they would rerun other tasks, and they lack the commands and the worker groups' rules of format 7.
 From a log of format 8 they would derive other batches, and from one of format 9 other reservations.
+From a log of format 10 they would derive other delays of locks.
 """
 
 # Not WITHOUT ROWID, as it is in older files. There SQLite reads a whole row to compare its key, so saving a vote reads

@@ -1,12 +1,18 @@
 """When reservations lapse.
 
-Law: an asset that reservations have kept idle for `Rules.lapse_secs` in all, while one task waited for it, is not reserved
-again until a task has taken it. So no reservation causes a deadlock, whatever the running tasks wait for.
+Law: an asset that reservations have kept idle for a *delay* in all, while one task waited for it, is not reserved again
+until a task has taken it. So no reservation causes a deadlock, whatever the running tasks wait for.
 
-The reservation is renewed the same time after that. Otherwise a backlog of brief tasks would get only one start per lapse.
+Law: a task that has the reservation starts within four of its longest holder's durations plus a minute. A fixed delay would
+let longer holders pass it for ever. So the delay is `Rules.lapse_secs`, or as long as the task had waited when the oldest
+holder started. Once that exceeds the holders' durations, they all end before the reservation lapses.
+
+The reservation is renewed `lapse_secs` after a task has taken the asset. Otherwise a backlog of brief tasks would get only one
+start per lapse.
 
 For example, a task waits for a GPU and has reserved the lock "db". A map that needs "db" arrives at 10 s. The reservation
 lapses at 35 s, and the map's tasks start until 60 s. If the last of them ends at 61 s, the lock is idle until 86 s.
+If the GPU's holder started after the task had waited 600 s, the lock is instead idle for 600 s each time.
 """
 
 from __future__ import annotations
@@ -17,7 +23,9 @@ from typing import Literal
 
 import msgspec
 
+from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import TaskOptions
+from agentflow.core.control.lanes import Ticket
 from agentflow.ids import NodeId, RunId
 
 
@@ -52,6 +60,12 @@ class Lapse(msgspec.Struct, array_like=True, kw_only=True):
     owner: tuple[RunId, int] | None = None
     begins: float = math.inf
     ends: float = math.inf
+
+
+def delay_for(owner: Ticket, holders: Iterable[Live]) -> float:
+    """Return how long a task's reservation may keep an asset idle, given the attempts that have what it lacks."""
+    waited = min((holder.assigned - owner.at for holder in holders), default=0.0)
+    return max(owner.run.rules.lapse_secs, waited)
 
 
 class Lapses:

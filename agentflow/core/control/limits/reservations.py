@@ -15,7 +15,7 @@ from typing import NamedTuple
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
 from agentflow.core.control.heads import Head, score_key
-from agentflow.core.control.limits.lapses import Asset, Lapse
+from agentflow.core.control.limits.lapses import Asset, Lapse, delay_for
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
@@ -54,8 +54,11 @@ def reserved_permit(tables: Tables, head: Head) -> Iterator[Reservation]:
 def schedule_lapses(tables: Tables, head: Head, reservations: Iterable[Reservation]) -> None:
     """Record that these reservations hold a task back."""
     for asset, owner in reservations:
-        secs = owner.ticket.run.rules.lapse_secs
-        tables.lapses.schedule(asset, Lapse(delay=secs, secs=secs, held_back=head.ticket.number), tables.at)
+        rules = owner.ticket.run.rules
+        holders = _holders_of(tables, owner.demand) if rules.grows_all_delays else []
+        delay = delay_for(owner.ticket, (tables.live[holder] for holder in holders))
+        lapse = Lapse(delay=delay, secs=rules.lapse_secs, held_back=head.ticket.number)
+        tables.lapses.schedule(asset, lapse, tables.at)
 
 
 def most_urgent_rival(tables: Tables, head: Head, top: Head) -> Head:

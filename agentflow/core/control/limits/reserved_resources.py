@@ -1,20 +1,17 @@
 """Keeps the resources of one worker free for a task that needs more of them than is free anywhere.
 
-Otherwise small tasks would take each resource as it becomes free, and a large task would starve.
-
-These reservations lapse like those of locks. But resources are often held for hours, so a large task that was passed at
-every lapse would starve again. The delay of a lapse therefore grows: it is at least as long as the task had waited when
-the oldest holder started. For example, a task has waited since 0 s. Behind a holder that started before it, the delay
-is 25 s. Once all holders have started after 600 s, it is 600 s.
+Otherwise small tasks would take each resource as it becomes free, and a large task would starve. These reservations
+lapse like those of locks; see `lapses`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 
+from agentflow.core.control.attempts import Live
 from agentflow.core.control.demand import Demand
 from agentflow.core.control.heads import Head
-from agentflow.core.control.limits.lapses import Asset, Lapse
+from agentflow.core.control.limits.lapses import Asset, Lapse, delay_for
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import NodeId
@@ -75,7 +72,7 @@ class ReservedResources:
     def schedule_lapse(self, worker: WorkerState, held_back: Head) -> None:
         """Record that the reservation on a worker holds a task back."""
         ticket = self._owners[worker.id].ticket
-        delay = self._delay(worker)
+        delay = delay_for(ticket, self._holders(worker))
         owner = ticket.run.id, ticket.task
         for name in self._names[worker.id]:
             lapse = Lapse(
@@ -83,13 +80,10 @@ class ReservedResources:
             )
             self._tables.lapses.schedule(Asset("resource", name, worker.id), lapse, self._tables.at)
 
-    def _delay(self, worker: WorkerState) -> float:
-        """Return how long the reservation on a worker may keep resources idle."""
-        ticket = self._owners[worker.id].ticket
+    def _holders(self, worker: WorkerState) -> list[Live]:
+        """Return the attempts that have some of the resources that are reserved on a worker."""
         running = [live for live in self._tables.live.singles.values() if live.worker is worker]
-        holders = [live for live in running if self.is_reserved(worker, live.run.option(live.task).resources)]
-        waited = min((live.assigned - ticket.at for live in holders), default=0.0)
-        return max(ticket.run.rules.lapse_secs, waited)
+        return [live for live in running if self.is_reserved(worker, live.run.option(live.task).resources)]
 
 
 def _free_share(worker: WorkerState, demand: Demand) -> float:

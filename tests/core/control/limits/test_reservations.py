@@ -12,6 +12,7 @@ from agentflow.core.control.demand import demand_of
 from agentflow.core.control.rules import RULES
 
 LAPSE = 25.0
+DURATIONS = [1.0, 10.0, 30.0, 120.0, 600.0, HOUR]
 WITHOUT_LAPSES = msgspec.structs.replace(RULES, lapse_secs=float("inf"))
 
 
@@ -22,7 +23,7 @@ def cpu(amount):
 # --- no deadlock, and nothing idle for long ---------------------------------------------------------------
 
 
-def with_polling_holders(seed, rules=RULES):
+def with_polling_holders(seed, rules=RULES, longest_secs=12.0):
     """Return a load whose holders poll for later runs. Those need nothing that a holder has, so a plain queue would finish."""
     rng, made = random.Random(seed), Load(slots=8, rules=rules)
     rate = Rate("f", rng.choice([1, 3]), rng.choice([1.0, 10.0]))
@@ -43,9 +44,8 @@ def with_polling_holders(seed, rules=RULES):
     ]
 
     def submit(at, name, most, needs, **more):
-        made.submit(
-            at, name, rng.randint(LOW, URGENT), rng.randint(1, most), rng.uniform(0.5, 12), **needs, **more
-        )
+        priority, count = rng.randint(LOW, URGENT), rng.randint(1, most)
+        made.submit(at, name, priority, count, rng.uniform(0.5, longest_secs), **needs, **more)
 
     for number, needs in enumerate(rng.sample(held, rng.randint(1, 3))):
         made.submit(1, f"holder {number}", rng.randint(LOW, URGENT), 1, 1.0, polls=f"child {number}", **needs)
@@ -84,12 +84,20 @@ class IdleClock:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_no_reservation_deadlocks_or_keeps_a_lock_idle_for_long_whatever_its_holders_wait_for(seed):
+def test_no_reservation_keeps_anything_idle_for_longer_than_a_lapse_or_than_its_owner_waits(seed):
     clock = IdleClock()
-    with_polling_holders(seed).run(watch=clock)
+    began = with_polling_holders(seed).run(watch=clock)
+    longest_wait = max(each.at - each.ready for each in began if each.name == "reserver")
     for kinds, secs in clock.longest.items():
-        if "resource" not in kinds:  # their delay grows
-            assert secs <= LAPSE * len(kinds) + 1e-6
+        assert secs <= max(LAPSE, longest_wait) * len(kinds) + 1e-6
+
+
+@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("longest_secs", DURATIONS)
+def test_no_reservation_deadlocks_whatever_its_holders_wait_for(seed, longest_secs):
+    made = with_polling_holders(seed, longest_secs=longest_secs)
+    made.run()
+    assert all(run.done for run in made.plane.runs.values())
 
 
 def test_many_of_these_loads_deadlock_without_lapses():
@@ -127,6 +135,22 @@ def test_behind_a_long_holder_a_reservation_lapses_for_as_long_as_it_lasted(hold
     assert pauses == pytest.approx([LAPSE + 1] * len(pauses), abs=0.2)
     assert 3 <= len(pauses) <= 4
     assert starts(began, "scoring") == [HOUR]
+
+
+@pytest.mark.parametrize(("holder", "reserver", "other"), STUCK.values(), ids=STUCK)
+def test_the_delay_of_a_lapse_is_as_long_as_the_owner_had_waited_when_the_holder_started(
+    holder, reserver, other
+):
+    made = Load(slots=4)
+    made.submit(0, "first", URGENT, 1, 15.0, **holder)
+    made.submit(1, "second", URGENT, 1, 30.0, **holder)
+    made.submit(2, "parent", URGENT, 1, 1.0, polls="child", **holder)
+    made.submit(5, "reserver", MEDIUM, 1, 1.0, **reserver)
+    made.submit(100, "child", LOW, 1, 1.0, **other)
+    began = made.run()
+    [parent] = starts(began, "parent")
+    assert parent - 5 > LAPSE
+    assert starts(began, "child") == [100 + (parent - 5)]
 
 
 @pytest.mark.parametrize(("holder", "reserver", "other"), STUCK.values(), ids=STUCK)
@@ -215,15 +239,39 @@ def test_the_locks_of_a_task_do_not_go_on_lapsing_in_turn_after_a_long_holder(lo
     assert starts(made.run(), "mine")[0] <= long_secs + 60
 
 
-@pytest.mark.parametrize("secs", [60.0, HOUR])
-def test_a_large_task_is_not_starved_by_small_ones_that_outlast_a_lapse(secs):
-    made = Load(slots=4)
-    for number in range(4):
-        made.submit(number * secs / 4, "holder", MEDIUM, 1, secs, resources=cpu(1))
-    arrives = 0.9 * secs
-    made.submit(arrives, "large", MEDIUM, 1, 1.0, resources=cpu(4))
-    made.submit(arrives + 3, "small", MEDIUM, 100, secs, resources=cpu(1))
-    assert starts(made.run(), "large")[0] - arrives <= 3 * secs + 2 * LAPSE
+CONTESTS = {
+    "two locks": ({"locks": ("a", "b")}, [{"locks": (key,)} for key in "ab"]),
+    "four locks": ({"locks": tuple("abcd")}, [{"locks": (key,)} for key in "abcd"]),
+    "resources": ({"resources": cpu(4)}, [{"resources": cpu(1)}] * 4),
+    "lock and resources": (
+        {"locks": ("a",), "resources": cpu(4)},
+        [{"locks": ("a",)}, {"resources": cpu(2)}, {"resources": cpu(2)}],
+    ),
+    "lock and cap": ({"locks": ("a",), "cap": Cap("g", 1)}, [{"locks": ("a",)}, {"cap": Cap("g", 1)}]),
+}
+"""What a task needs, and what each of the backlogs needs that take these things in turn."""
+
+
+@pytest.mark.parametrize("longest_secs", DURATIONS)
+@pytest.mark.parametrize(("mine", "theirs"), [(URGENT, LOW), (MEDIUM, MEDIUM)])
+@pytest.mark.parametrize(("needs", "rivals"), CONTESTS.values(), ids=CONTESTS)
+@pytest.mark.parametrize("seed", range(2))
+def test_a_task_starts_within_four_of_the_longest_holders_durations_plus_a_minute(
+    seed, needs, rivals, mine, theirs, longest_secs
+):
+    rng = random.Random(f"{seed} {needs} {mine} {longest_secs}")
+    made = Load(RegisterWorker("w", 1, slots=8, cpu_cores=4))
+    arrives, limit = longest_secs, 4 * longest_secs + 60
+    for each in rivals:
+        made.submit(rng.uniform(0, arrives), "holder", theirs, 1, longest_secs, **each)
+        shortest_secs = max(1.0, longest_secs * rng.choice([0.2, 0.5, 1.0]))
+        durations = []
+        while sum(durations) < limit:
+            durations.append(rng.uniform(shortest_secs, longest_secs))
+        options = [TaskOptions(priority=theirs, duration=secs, **each) for secs in durations]
+        made.submit_each(arrives + 3, "backlog", options, range(len(options)))
+    made.submit(arrives, "mine", mine, 1, 1.0, **needs)
+    assert starts(made.run(), "mine")[0] - arrives <= limit
 
 
 def test_a_task_that_waits_for_its_rate_limit_leaves_its_lock_to_others():
