@@ -2,7 +2,7 @@
 
 Invariant: a task fails because of a worker's death only if it ran there alone. A task that was running on
 two workers when they died is a suspect. Suspects take turns running alone on a worker, so the next crash
-identifies the cause.
+identifies the cause. A batch that is lost twice makes dozens of brief suspects, so each test begins when the last one ends.
 """
 
 from __future__ import annotations
@@ -34,14 +34,21 @@ def enqueue_or_isolate(tables: Tables, run: RunState, task: int) -> None:
     if run.deaths.get(task, 0) < run.rules.suspect_deaths:
         tables.make_ready(run, task)
         return
-    if tables.probe is not None and _is_active(tables, tables.probe):
+    if not is_testing(tables):
+        run.move(task, StateCode.RETRYING)
+        tables.probe = Probe(run, task)
+    elif run.rules.queues_suspects:
+        run.move(task, StateCode.RETRYING)
+        tables.suspects.append((run.id, task))
+    else:
         tables.postpone(run, task, run.rules.probe_again_secs)
-        return
-    run.move(task, StateCode.RETRYING)
-    tables.probe = Probe(run, task)
 
 
-def _is_active(tables: Tables, probe: Probe) -> bool:
+def is_testing(tables: Tables) -> bool:
+    """Return whether a suspect runs alone, or waits for a worker to do so."""
+    probe = tables.probe
+    if probe is None:
+        return False
     if probe.attempt >= 0:
         return probe.attempt in tables.live
     return probe.run.state[probe.task] == StateCode.RETRYING
@@ -62,7 +69,7 @@ def reserved_worker(tables: Tables, probe: Probe) -> WorkerState | None:
 
 def run_probe(tables: Tables, probe: Probe, workers: list[WorkerState]) -> list[WorkerState]:
     """Start the suspect if its worker is idle, and return the workers that remain available to other tasks."""
-    if not _is_active(tables, probe):
+    if not is_testing(tables):
         tables.probe = None
         return workers
     kept = reserved_worker(tables, probe)

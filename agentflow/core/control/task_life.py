@@ -29,7 +29,7 @@ from agentflow.core.control.limits.lending import reclaim_slots
 from agentflow.core.control.limits.rates import STALE_SECS
 from agentflow.core.control.limits.sharing import share_with_fewer
 from agentflow.core.control.lineage import needed_among
-from agentflow.core.control.poison import enqueue_or_isolate
+from agentflow.core.control.poison import enqueue_or_isolate, is_testing
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
@@ -318,6 +318,15 @@ def fire_timers(tables: Tables, at: float) -> None:
         tables.rates.expire(at)
     while tables.timeouts and tables.timeouts[0][0] <= at:
         stop_overdue(tables, heapq.heappop(tables.timeouts)[1])
+
+
+def isolate_next_suspect(tables: Tables) -> None:
+    """Let the suspect that has waited longest run alone, unless another is being tested."""
+    while tables.suspects and not is_testing(tables):
+        run_id, task = tables.suspects.popleft()
+        run = tables.runs.get(run_id)
+        if run is not None and run.state[task] == StateCode.RETRYING:  # otherwise it was cancelled
+            requeue(tables, run, task)
 
 
 def stop_overdue(tables: Tables, attempt: AttemptId) -> None:

@@ -27,7 +27,7 @@ The path of an assignment to a worker, and of its result:
    `RunFollowers` sends each client the `Progress` of its runs in one `Updates`; see `subscription.py`.
 
 `recalls.py` asks back unstarted work that stands in the way of a more urgent task. `lost_batches.py` keeps the tasks of a
-lost batch from running one by one. `recent_attempts.py` lets a worker ignore a repeated assignment.
+dead process's batch from running one by one. `recent_attempts.py` lets a worker ignore a repeated assignment.
 
 Heartbeats repair lost messages. A `Pulse` lists the worker's attempts, and `Leadership.receive` resends missing
 assignments and stops unwanted attempts. `Master._check` declares a silent worker dead. Heartbeats

@@ -1,9 +1,9 @@
-"""Lets the tasks of a lost batch run again in smaller batches.
+"""Lets the tasks of a batch whose process has died run again in smaller batches.
 
-The plane never batches a task that it has seen as `LOST`, so that one which kills its process fails alone. But most
-processes die for other reasons, and thousands of brief calls would then take a round trip each. So the first loss of a
-batched task is reported as a postponement by no time, which uses no retry and casts no suspicion. Its worker reports that,
-or the leader if the worker has died. `AttemptRow.state` shows the attempt as lost.
+The plane never batches a task that a worker has reported as `LOST`, so that one which kills its process fails alone. But most
+processes die for other reasons, and thousands of brief calls would then take a round trip each. So the worker reports the
+first loss of a batched task as a postponement by no time, which uses no retry. `AttemptRow.state` shows the attempt as lost.
+If the worker itself dies, the plane counts that death and forms the smaller batches; see `control.batching`.
 
 This is decided outside the plane, so every release with the same disk format replays such a log to the same tables.
 
@@ -12,18 +12,13 @@ Invariant: only a first attempt is excused. A task that kills its process is los
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from agentflow.core.control.commands import BATCH_LOST, Completion, ErrorReport, Report, Settlement
-from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.plane import Plane
+from agentflow.core.control.commands import Completion, Settlement
 from agentflow.core.control.ranges import MIN_RANGE
 from agentflow.core.control.rules import RULES
-from agentflow.core.control.runs import SETTLED, RunState
-from agentflow.ids import AttemptId
 
 
 def excused(lost: Sequence[Completion]) -> list[Completion]:
@@ -47,28 +42,3 @@ def excused(lost: Sequence[Completion]) -> list[Completion]:
         for part in reversed(range(parts))
         for end in lost[count * part // parts : count * (part + 1) // parts]
     ]
-
-
-def last_report(plane: Plane, worker: WorkerState) -> Report | None:
-    """Return the report that excuses a dead worker's batches, if any. It has to precede the death in the log."""
-    # Without the batches a suspect could seem to have run alone, and would fail for this death; see `poison`.
-    if not worker.batches or any(map(_has_suspect, plane.runs.values())):
-        return None
-    error = ErrorReport(BATCH_LOST, "its worker was lost")
-    batches: defaultdict[AttemptId, list[Completion]] = defaultdict(list)
-    for attempt, live in plane.live.items():
-        run = live.run
-        may_need_its_batch = run.waiting[live.task] or run.unstored
-        if live.worker is worker and live.batch and live.number == 1 and not may_need_its_batch:
-            batches[live.batch].append(
-                Completion(attempt, Settlement.LOST, live.assigned, plane.at, error=error)
-            )
-    ends = [end for lost in batches.values() for end in excused(lost)]
-    return Report.of(worker.id, worker.epoch, ends) if ends else None
-
-
-def _has_suspect(run: RunState) -> bool:
-    return any(
-        deaths >= run.rules.suspect_deaths and run.state[task] not in SETTLED
-        for task, deaths in run.deaths.items()
-    )

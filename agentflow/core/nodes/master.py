@@ -541,7 +541,6 @@ class Master:
             )
             for loss in lost:
                 if loss.worker not in already_lost:
-                    self._proposals.waiting += lead.last_reports(self.plane, self.plane.workers[loss.worker])
                     self._proposals.waiting.append(loss)
         self._check_at = min([due, *self._commands.expire(now, self._effects)])
 
