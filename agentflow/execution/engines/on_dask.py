@@ -114,7 +114,7 @@ class DaskAdapter:
         if client.status == "running" and client.scheduler_comm is not self._connection:
             self._connection = client.scheduler_comm
             self._retain_no_events()
-            allow_restarts(client, self)
+        allow_restarts(client, self, _has_jobs)
         run = pickle.dumps(
             functools.partial(run_job, job.run, client.id, key, job.runs_alone, job.runs_once), 5
         )
@@ -297,6 +297,10 @@ class _CancelledJobs:
             return keys
         # The scheduler soon removes a worker that is gone, and one that only does not answer may still run them.
         return set().union(*[keys if isinstance(each, Exception) else each for each in answers.values()])
+
+
+def _has_jobs() -> bool:
+    return bool(_running)
 
 
 def _on_event(client: weakref.ref[Any], event: tuple[float, Any]) -> None:

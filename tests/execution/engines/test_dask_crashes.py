@@ -88,6 +88,49 @@ def test_a_local_cluster_does_not_close_a_worker_that_is_restarting(tmp_path, mo
         assert dask.config.get(LOST_WORKER_TIMEOUT) == "0s"
 
 
+def end_for_good(client):
+    """Close the only worker of a `LocalCluster`, and wait until `scale()` can replace it."""
+    dask_cluster = client.cluster
+    dask_cluster.sync(dask_cluster.workers[0].close)
+    until(lambda: not dask_cluster.workers)
+
+
+@pytest.mark.slow
+def test_scale_replaces_a_worker_that_has_ended_while_a_call_was_on_dask(tmp_path):
+    with one_worker() as (client, cluster):
+        run = cluster.submit(lambda: hold(lambda: False) if record(tmp_path / "calls") == 1 else "second")
+        until((tmp_path / "calls").exists)
+        end_for_good(client)
+        client.cluster.scale(1)
+        assert run.result(timeout=PATIENCE_SECS) == "second"
+
+
+@pytest.mark.slow
+def test_scale_replaces_a_worker_that_has_ended_just_after_the_last_call():
+    with one_worker(processes=False) as (client, cluster):
+        assert cluster.submit(abs, -1).result(timeout=SOON) == 1
+        end_for_good(client)
+        client.cluster.scale(1)
+        assert cluster.submit(abs, -2).result(timeout=SOON) == 2
+
+
+@pytest.mark.slow
+def test_dasks_timeout_is_off_only_while_one_of_the_clusters_has_a_call_on_dask(tmp_path):
+    default = dask.config.get(LOST_WORKER_TIMEOUT)
+    with one_worker(threads=2, processes=False) as (client, cluster):
+        for name in "first", "second":
+            run = cluster.submit(
+                lambda path: record(path) and hold(lambda: not path.exists()), tmp_path / name
+            )
+            until((tmp_path / name).exists)
+            with af.Cluster(masters=1, executor=client) as other:
+                assert other.submit(abs, -1).result(timeout=SOON) == 1
+            assert dask.config.get(LOST_WORKER_TIMEOUT) != default
+            (tmp_path / name).unlink()
+            run.result(timeout=SOON)
+            until(lambda: dask.config.get(LOST_WORKER_TIMEOUT) == default)
+
+
 @pytest.mark.slow
 def test_the_users_own_timeout_closes_the_worker_and_the_run_says_that_dask_has_none(tmp_path):
     with dask.config.set({LOST_WORKER_TIMEOUT: "1ms"}), one_worker() as (client, cluster):
