@@ -23,8 +23,8 @@ Read `base` first, then `threads`, `remote` and `futures`. The other modules:
 - Processes: `spawning` sets them up, `variables` brings them the program's environment, and `nested_processes` lets tasks
   start their own. `leaks` decides when one is replaced, and `own_modules` detects edits to the user's modules.
   `claims` lets the program withdraw a call that waits in the pipe of one.
-  `process_state` undoes what a run's tasks have changed in one, or in a worker's own, with the help of `import_watch`.
-- `interpreter_settings` gives calls in any other process the program's locale, time zone and recursion limit.
+  `run_folder` restores the working folder of one, or of a worker's own, with the help of `import_watch`.
+- `interpreter_settings` gives calls in any other process the program's locale, time zone, umask and recursion limit.
 - Measuring a call: `timeouts` from its real start, `peak_memory`, and `child_time` for the programs that it starts.
 """
 

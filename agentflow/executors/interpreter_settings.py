@@ -1,7 +1,9 @@
-"""Captures the locale, the time zone and the recursion limit at submission, and gives them to calls in other processes.
+"""Captures the locale, time zone, umask and recursion limit at submission, and gives them to calls in other processes.
 
-They are global to a process. Invariant: the locale and the time zone never change under a running call that has those
-of its submission. A call that needs others meanwhile is told so; it does not wait, since the running call may wait for it.
+They are global to a process. Invariant: the first three never change under a running call that has those of its
+submission. A call that needs others meanwhile is told so; it does not wait, since the running call may wait for it.
+
+A value that a call sets stays until the program changes that setting, as in a loop.
 
 Stored runs refer to `InterpreterSettings` and `TimeZone` by name.
 """
@@ -21,6 +23,7 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.executors.variables import apply_changes
 
 TIME_ZONE: Final = "time zone"
+UMASK: Final = "umask"
 RECURSION_LIMIT: Final = "recursion limit"
 
 _CATEGORY_NAMES: Final = ("LC_CTYPE", "LC_COLLATE", "LC_TIME", "LC_MONETARY", "LC_NUMERIC", "LC_MESSAGES")
@@ -38,6 +41,28 @@ _NOTHING: Final = object()
 
 _JANUARY_2020: Final = 1_579_000_000
 _JULY_2020: Final = 1_594_000_000
+
+
+_last_umask = 0o077
+"""The umask at the last read or write. Any thread replaces it in one assignment."""
+
+
+def _read_umask() -> int:
+    # It can be read only by setting it. With the last value, that does not affect the files that other threads create.
+    guess = _last_umask
+    mask = os.umask(guess)
+    if mask != guess:  # otherwise this could write back the guess of another thread's read
+        _write_umask(mask)
+    return mask
+
+
+def _write_umask(mask: int) -> None:
+    global _last_umask
+    _last_umask = mask
+    os.umask(mask)
+
+
+_FIRST_UMASK: Final = _read_umask()
 
 
 class TimeZone(NamedTuple):
@@ -93,6 +118,8 @@ def _not_default(values: Mapping[str, Any]) -> list[str]:
         names.append("LC_CTYPE")
     if values[TIME_ZONE].variable is not None:
         names.append(TIME_ZONE)
+    if values[UMASK] != _FIRST_UMASK:
+        names.append(UMASK)
     if values[RECURSION_LIMIT] != _DEFAULT_RECURSION_LIMIT:
         names.append(RECURSION_LIMIT)
     return names
@@ -103,6 +130,7 @@ def read_settings() -> dict[str, Any]:
     return {
         **{name: locale.setlocale(category) for name, category in _CATEGORIES.items()},
         TIME_ZONE: TimeZone(os.environ.get("TZ"), _offsets()),
+        UMASK: _read_umask(),
         RECURSION_LIMIT: sys.getrecursionlimit(),
     }
 
@@ -115,6 +143,9 @@ def write_setting(name: str, value: Any) -> str:
     """Change a setting of this process. Return what a task should be told if that is impossible, or else ""."""
     if name == TIME_ZONE:
         return _write_time_zone(value)
+    if name == UMASK:
+        _write_umask(value)
+        return ""
     if name == RECURSION_LIMIT:
         sys.setrecursionlimit(value)
         return ""
@@ -146,6 +177,8 @@ def _write_time_zone(zone: TimeZone) -> str:
 
 
 def _describe(value: object) -> str:
+    if isinstance(value, int):
+        return f"{value:#05o}"  # a umask
     if not isinstance(value, TimeZone):
         return repr(value)
     hours = " and ".join(f"UTC{offset / 3600:+g}" for offset in dict.fromkeys(value.offsets))
@@ -185,8 +218,10 @@ class Overrides:
         self._admission = Admission(True)
         """That of the calls with the settings in force."""
         self._replaced: dict[str, _Replaced] = {}
+        self._applied: dict[str, Any] = {}
+        """The values that the calls with the settings in force were given."""
         self._outranked: dict[str, Any] = {}
-        """The values that programs had when something was set up here with others; see `yielding`."""
+        """The values that programs had when their calls set others."""
         self._calls = 0
         self._holders = 0
         self._batches = 0
@@ -231,22 +266,6 @@ class Overrides:
                 self._batches -= 1
                 self._restore_if_unused()
 
-    @contextlib.contextmanager
-    def yielding(self) -> Iterator[None]:
-        """Let what a block sets outrank the program's value until the program changes that, as it would in a loop."""
-        with self._lock:
-            in_force = self._in_force
-            before = read_settings()
-        try:
-            yield
-        finally:
-            with self._lock:
-                # An import outside a call may span a switch, whose changes are not the block's.
-                if in_force is not None and in_force is self._in_force:
-                    wanted = self._wanted(in_force)
-                    after = read_settings()
-                    self._outranked |= {name: wanted[name] for name in wanted if after[name] != before[name]}
-
     def _restore_if_unused(self) -> None:
         if not self._calls and (self._in_force is not None or self._replaced):
             self._switch(None)
@@ -255,7 +274,7 @@ class Overrides:
         """Return the values that a call needs in place of this process's own."""
         if settings is None:
             return {}
-        known = (*_CATEGORIES, TIME_ZONE, RECURSION_LIMIT)
+        known = (*_CATEGORIES, TIME_ZONE, UMASK, RECURSION_LIMIT)
         wanted = {name: settings.values[name] for name in settings.changed if name in known}
         if self.owns_process:  # it has got any `TZ` that the program has set since the submission
             wanted[TIME_ZONE] = settings.values[TIME_ZONE]
@@ -266,11 +285,19 @@ class Overrides:
         replaced = self._replaced.get(name)
         return replaced.own if replaced is not None and replaced.applied == current else current
 
+    def _outranked_by_now(self, current: Mapping[str, Any]) -> dict[str, Any]:
+        """Return `_outranked` with what the calls with the settings in force have changed."""
+        wanted = self._wanted(self._in_force)
+        return self._outranked | {
+            name: wanted[name] for name in wanted if current[name] != self._applied[name]
+        }
+
     def _targets(self, settings: InterpreterSettings | None, current: Mapping[str, Any]) -> dict[str, Any]:
         """Return the value that each setting should have for a call."""
         targets = {**current, **{name: self._own(name, current[name]) for name in self._replaced}}
+        outranked = self._outranked_by_now(current)
         for name, value in self._wanted(settings).items():
-            is_outranked = self._outranked.get(name) == value
+            is_outranked = outranked.get(name) == value
             if name == RECURSION_LIMIT and (is_outranked or not self.owns_process):
                 targets[name] = max(targets[name], value)  # other code relies on the process's own limit
             elif not is_outranked:
@@ -281,7 +308,16 @@ class Overrides:
 
     def _switch(self, settings: InterpreterSettings | None) -> Admission:
         current = read_settings()
-        problems = self._write(self._targets(settings, current), current)
+        targets = self._targets(settings, current)
+        wanted = self._wanted(settings)
+        # Once the program has changed a setting, its value counts again, even if it returns to the earlier one.
+        self._outranked = {
+            name: value
+            for name, value in self._outranked_by_now(current).items()
+            if wanted.get(name, value) == value
+        }
+        self._applied = dict(current)
+        problems = self._write(targets, current)
         if settings is None and not self._calls:
             self._replaced.clear()
         self._in_force = settings
@@ -296,7 +332,7 @@ class Overrides:
         targets = self._targets(settings, current)
         self._write({RECURSION_LIMIT: targets.pop(RECURSION_LIMIT)}, current)  # a higher one harms no call
         problems = dict.fromkeys(
-            f"the {name if name == TIME_ZONE else 'locale'} should be {_describe(value)} for this task, but is "
+            f"the {'locale' if name in _CATEGORIES else name} should be {_describe(value)} for this task, but is "
             f"{_describe(current[name])}: another run is using that on this worker; with executor='processes' each "
             "task has its own"
             for name, value in targets.items()
@@ -312,6 +348,7 @@ class Overrides:
         applied = read_settings() if problems else current
         for name in problems:
             self._replaced[name] = _Replaced(self._own(name, current[name]), applied[name])
+            self._applied[name] = applied[name]
         return tuple(dict.fromkeys(filter(None, problems.values())))
 
 

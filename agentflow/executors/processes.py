@@ -108,7 +108,8 @@ class ProcessRunner:
     Attributes
     ----------
     setup : callable or None
-        Returns a picklable function that a process calls before it unpickles a call.
+        `setup(run)` returns a picklable function that a process calls before it unpickles a call. `run` is None if it is
+        not known, or if other calls are running in the process.
 
     Notes
     -----
@@ -132,7 +133,7 @@ class ProcessRunner:
         self.pickles = True
         self.name = name
         self.slots = slots
-        self.setup: Callable[[], Callable[[], None]] | None = None
+        self.setup: Callable[[str | None], Callable[[], None]] | None = None
         self._capture = capture
         self._processes = processes or slots
         # Each slot has a thread that packs, waits and unpacks, so that large values do not delay other calls.
@@ -177,8 +178,8 @@ class ProcessRunner:
         """Run the call that `prepare()` returns, as `start` does.
 
         `prepare` is called on the slot's thread, and so is `receive`, with each message that the call passes
-        to `worker_process.send_to_program`. Only calls of the same `run` see what the call changes of its process's
-        state; see `process_state`.
+        to `worker_process.send_to_program`. Only calls of the same `run` begin in a folder that the call enters; see
+        `run_folder`.
         """
         job = _Job(run)
         with self._lock:
@@ -278,7 +279,7 @@ class ProcessRunner:
         """Send a call to a process, wait, and unpack the outcome. This runs on the job's thread."""
         try:
             data = pack(prepare(), "the call")
-            setup = self.setup() if self.setup else None
+            setup = self.setup(job.run) if self.setup else None
 
             def submit(process: WorkerProcess) -> None:
                 process.submit(data, self._capture, setup, self._allowance, job.run, job.claim_path)

@@ -214,6 +214,8 @@ class ProcessLoop:
         Provides the process.
     key : int
         The key of the loop in the runner.
+    run : str
+        That of its first call, for which the process is prepared.
     report, clock
         As for `SharedLoop`.
     forward : callable
@@ -221,11 +223,18 @@ class ProcessLoop:
     """
 
     def __init__(
-        self, runner: ProcessRunner, key: int, report: Done, clock: Clock, forward: Callable[[Any], None]
+        self,
+        runner: ProcessRunner,
+        key: int,
+        run: str,
+        report: Done,
+        clock: Clock,
+        forward: Callable[[Any], None],
     ) -> None:
         self._forward = forward
         self._runner = runner
         self._key = key
+        self._run = run
         self._report = report
         self._clock = clock
         self._requests: SimpleQueue[tuple[int, int]] = SimpleQueue()
@@ -234,7 +243,7 @@ class ProcessLoop:
 
     def launch(self, done: Done) -> None:
         """Run the loop in a free process, then call `done`."""
-        self._runner.start_prepared(self._key, lambda: _serve, self._receive, done)
+        self._runner.start_prepared(self._key, lambda: _serve, self._receive, done, self._run)
 
     def start(self, key: int, call: BoundCall) -> None:
         """Start a call."""
@@ -273,7 +282,9 @@ class ProcessLoop:
                 runner.send(self._key, (kind, key, None))
             elif (call := self._unsent.pop(key, None)) is not None:
                 try:
-                    sent = functools.partial(_call, runner.setup and runner.setup(), pack(call, "the call"))
+                    sent = functools.partial(
+                        _call, runner.setup and runner.setup(None), pack(call, "the call")
+                    )
                 except Exception as error:
                     self._report(key, CallOutcome(None, error, now := self._clock(), now))
                 else:

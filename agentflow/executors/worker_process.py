@@ -32,8 +32,8 @@ from agentflow.executors.claims import claim
 from agentflow.executors.interpreter_settings import OVERRIDES
 from agentflow.executors.leaks import detector
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
-from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
+from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
 from agentflow.executors.threads import end_child
 from agentflow.executors.variables import Changes, changes_between, follow_variables, variables_here
@@ -122,8 +122,8 @@ class WorkerProcess:
     ) -> None:
         """Have the process run `setup` and then a pickled call. This may block until its previous call has ended.
 
-        For `allowance`, see `LeakDetector`. What earlier calls have changed of the process's state is undone first,
-        unless they belong to the same `run`. With a `claim_path`, the process skips the call unless it can claim that.
+        For `allowance`, see `LeakDetector`. The working folder is restored first, unless the previous call belongs to
+        the same `run`. With a `claim_path`, the process skips the call unless it can claim that.
         """
         before, self._variables = self._variables, variables_here()
         changes = changes_between(before, self._variables)
@@ -241,6 +241,13 @@ class _Program:
     idle_callbacks: Final[list[Callable[[], None]]] = []
     changes: Final[Changes] = {}
     """Those of the program's environment variables that have not been applied yet."""
+    variables: Final[Changes] = {}
+    """Those with which the process started, and the changes that have been applied."""
+
+
+def given_variables() -> dict[str, str]:
+    """Return the environment variables that a worker process would have if no call had changed any."""
+    return {name: value for name, value in _Program.variables.items() if value is not None}
 
 
 def send_to_program(message: Any) -> None:
@@ -290,7 +297,8 @@ def _serve(
     _thread.start_new_thread(_answer, (questions,))
     _Program.connection, origin = connection, this_process()
     OVERRIDES.owns_process = True
-    PROCESS_STATE.begin()
+    RUN_FOLDER.begin()
+    _Program.variables.update(variables_here())
     if preload:
         importlib.import_module(preload)
     try:
@@ -353,11 +361,10 @@ def _run_call(
     detector.allowance = allowance
 
     def work() -> Any:
-        PROCESS_STATE.enter_run(run)
-        if _Program.changes:
-            with PROCESS_STATE.following_program():
-                follow_variables(_Program.changes)
-            _Program.changes.clear()
+        RUN_FOLDER.enter_run(run)
+        follow_variables(_Program.changes)
+        _Program.variables.update(_Program.changes)
+        _Program.changes.clear()
         if setup is not None:
             setup()
         call = unpack_call(data)

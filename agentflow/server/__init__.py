@@ -8,8 +8,8 @@ A node runs the same state machine on the same `Host` as in a notebook; only its
    `agentflow worker` start a node through `standalone`.
 2. `NodeProcess` opens the node's `Links` and adds it to the host: `MasterProcess` with a disk,
    `WorkerProcess` with the launcher that `worker_launcher` builds. At a home, `Projects` runs each task in a
-   process that has its program's modules and `surroundings`. `task_programs` kills the subprocesses of tasks when the worker
-   exits.
+   process that has its program's modules and `surroundings`, and `handover` passes one to another program.
+   `task_programs` kills the subprocesses of tasks when the worker exits.
 3. Peers first exchange their `Standing`, and `Admission` keeps a master whose disk was lost out of Raft. Each
    master sends the list of members to all its peers.
 4. Clients send the requests defined in `operations`. `NodeProcess.report` returns the node's state and the

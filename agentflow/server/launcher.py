@@ -24,7 +24,7 @@ from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value
-from agentflow.executors.process_state import PROCESS_STATE
+from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.ids import AttemptId, NodeId
 from agentflow.monitoring.traces import begin_traces
 from agentflow.objects.files import RemoteFiles
@@ -144,8 +144,8 @@ def worker_launcher(
     locks = ClusterLocks(locks_url, lock_ttl_secs, is_checked=True) if locks_url else UnsharedLocks()
     locks.record = functools.partial(report_wait, name)
     board = OutputBoard("" if home is None else _output_folder(home, name), deletes=not is_guest)
-    PROCESS_STATE.begin()
-    enter_run = PROCESS_STATE.enter_run
+    RUN_FOLDER.begin()
+    enter_run = RUN_FOLDER.enter_run
     if executor == "threads":
         # A home stores only the number of slots, and not whether the user chose it.
         sharers = 1 if home is None else len(home.settings().workers) or 1

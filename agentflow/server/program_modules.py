@@ -4,8 +4,8 @@ Invariants:
 
 * A process accepts a run only if every module that it has imported is the one that the run would import.
 * While tasks are running, neither `sys.path` nor any module that they may use is replaced.
-* A project's modules are dropped only for another version of the same project. Imports have side effects that
-  cannot be undone, so a different project with a conflicting module needs another process.
+* A project's modules are dropped only for another version of the same project, or for a `handover`. Imports have side
+  effects that cannot be undone, so a different project with a conflicting module needs another process.
 """
 
 from __future__ import annotations
@@ -66,7 +66,13 @@ class ProgramModules:
         return tuple(dict.fromkeys([*code.path[:first], *ours, *rest, beside]))
 
     def admit(
-        self, path: tuple[str, ...], sources: Mapping[str, Source], *, is_idle: bool, force: bool = False
+        self,
+        path: tuple[str, ...],
+        sources: Mapping[str, Source],
+        *,
+        is_idle: bool,
+        force: bool = False,
+        must_drop: bool = False,
     ) -> Decision:
         """Switch this process's imports to those of a run, if possible.
 
@@ -78,6 +84,8 @@ class ProgramModules:
             Whether no task is running in this process.
         force : bool
             Whether to drop conflicting modules of any project, as in a process that was started for this run.
+        must_drop : bool
+            Whether an idle process has to import the program's modules again, even if they are unchanged.
         """
         if path != self.path and not is_idle:
             return Decision.REFUSED
@@ -91,7 +99,7 @@ class ProgramModules:
         shadowed = [name for name in sources.keys() - held.keys() if _is_other_file(name, sources[name].file)]
         if (is_edited or shadowed) and not (is_idle and (path == self.path or force)):
             return Decision.REFUSED
-        is_dropped = bool(conflicts or is_edited or shadowed)
+        is_dropped = bool(conflicts or is_edited or shadowed or must_drop)
         if is_dropped:
             self._drop({*conflicts, *shadowed})
         if is_dropped or path != self.path or (is_idle and sources != IMPORTER.sources):

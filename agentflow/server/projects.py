@@ -7,7 +7,6 @@ time.
 
 from __future__ import annotations
 
-import contextlib
 import dataclasses
 import functools
 import logging
@@ -27,7 +26,6 @@ from agentflow.execution.processes.run_code import RunCode, code_in, unpack_code
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.worker.call_tables import TABLE_CACHE_SECS
 from agentflow.execution.worker.launcher import Activity
-from agentflow.executors.process_state import PROCESS_STATE
 from agentflow.executors.variables import working_folder
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles
@@ -36,6 +34,7 @@ from agentflow.remote.homes.run_variables import read_variables
 from agentflow.runtime.ports import ReportEnds
 from agentflow.serialization.versions import python_here
 from agentflow.server.guest_process import GuestProcess
+from agentflow.server.handover import has_variables_of_calls, reset_pool_variables
 from agentflow.server.program_modules import Decision, ProgramModules
 from agentflow.server.surroundings import Occupancy, Surroundings, move_into
 
@@ -102,6 +101,10 @@ class Projects:
         self._guests: list[_Guest] = []
         """The most recently chosen one is last. Other threads read the list, so it is replaced and never changed."""
         self._routes: dict[tuple[RunId, str], _Route] = {}
+        self._program_of: dict[RunId, str] = {}
+        """For the runs that have a route. Other threads look up single entries."""
+        self._programs: set[str] = set()
+        """Those whose calls may have changed this process's variables."""
         self._admissions = 0
         self._checked = "", 0.0
         """The payload whose code was read last, and until when that is trusted."""
@@ -129,12 +132,16 @@ class Projects:
             if (code := self._code_of(payload)) is None:
                 return False  # the launcher will report that the calls are lost
             if len(self._routes) >= REMEMBERED_RUNS:
-                del self._routes[next(iter(self._routes))]
+                oldest_run, oldest_payload = next(iter(self._routes))
+                del self._routes[oldest_run, oldest_payload]
+                self._program_of.pop(oldest_run, None)
+            self._program_of[run] = code.program
             route = self._routes[run, payload] = self._choose_route(
                 code, self._surroundings_of(run, code), is_idle()
             )
             self._forget(payload)
         if route.guest is None:
+            self._programs.add(route.code.program)
             return False
         route.guest.process.launch(node_id, incarnation, attempt, work, done)
         return True
@@ -164,11 +171,12 @@ class Projects:
         for each in guests:
             each.join(max(0.0, limit - time.monotonic()))
 
-    def pool_setup(self) -> Callable[[], None]:
-        """Return the function that a pool process calls before a task, to get this process's modules."""
+    def pool_setup(self, run: RunId | None) -> Callable[[], None]:
+        """Return the function that a pool process calls before a task of a run, to get this process's modules."""
         path = self._modules.path or self._first_path
+        program = None if run is None else self._program_of.get(run)
         return functools.partial(
-            _sync_pool_process, self._admissions, path, IMPORTER.sources, IMPORTER.packages
+            _sync_pool_process, self._admissions, path, IMPORTER.sources, IMPORTER.packages, program
         )
 
     def _is_valid(self, route: _Route) -> bool:
@@ -231,13 +239,18 @@ class Projects:
         if not self._occupancy.accepts(wanted, is_idle=is_idle):
             return False
         current = self._occupancy.current
-        must_move = is_idle and (path != self._modules.path or wanted != current)
-        with PROCESS_STATE.following_program() if must_move else contextlib.nullcontext():
-            decision = self._modules.admit(path, sources, is_idle=is_idle, force=force)
-            if decision is Decision.REFUSED:
-                return False
-            if must_move:
-                move_into(wanted, current)
+        has_served_others = bool(self._programs - {wanted.program})
+        must_drop = (
+            is_idle and has_served_others and has_variables_of_calls(current.variables, wanted.variables)
+        )
+        decision = self._modules.admit(path, sources, is_idle=is_idle, force=force, must_drop=must_drop)
+        if decision is Decision.REFUSED:
+            return False
+        if is_idle:
+            move_into(
+                wanted, current, is_same_program=wanted.is_of_program(current) and not has_served_others
+            )
+            self._programs.clear()
         if decision is Decision.DROPPED:
             self._objects.forget_calls()
             self._objects.forget_values()
@@ -281,15 +294,24 @@ class _PoolState:
 
     modules: ProgramModules | None = None
     admissions = -1
+    program: str | None = None
+    """That of its latest task."""
 
 
 def _sync_pool_process(
-    admissions: int, path: tuple[str, ...], sources: Mapping[str, Source], packages: Packages
+    admissions: int,
+    path: tuple[str, ...],
+    sources: Mapping[str, Source],
+    packages: Packages,
+    program: str | None,
 ) -> None:
-    if admissions != _PoolState.admissions:
+    must_drop = False
+    if program is not None:
+        if _PoolState.program not in (None, program):
+            must_drop = reset_pool_variables()
+        _PoolState.program = program
+    if must_drop or admissions != _PoolState.admissions:
         modules = _PoolState.modules = _PoolState.modules or ProgramModules()
-        with PROCESS_STATE.keeping():
-            decision = modules.admit(path, sources, is_idle=True, force=True)
-        if decision is Decision.DROPPED:
+        if modules.admit(path, sources, is_idle=True, force=True, must_drop=must_drop) is Decision.DROPPED:
             forget_shipped()
         _PoolState.admissions, IMPORTER.packages = admissions, packages

@@ -11,13 +11,14 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import os
 import sys
 from collections.abc import Mapping
 
 from agentflow._util.system.packages import Packages, installed_packages, packages_in_use
+from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.executors.variables import changes_between, follow_variables
 from agentflow.remote.homes.run_variables import lasting_digest, own_variables
+from agentflow.server.handover import reset_variables
 
 
 @dataclasses.dataclass(frozen=True)
@@ -105,14 +106,14 @@ class Occupancy:
         return (wanted.folder, wanted.lasting) == (self.current.folder, self.current.lasting)
 
 
-def move_into(wanted: Surroundings, last: Surroundings) -> None:
+def move_into(wanted: Surroundings, last: Surroundings, *, is_same_program: bool) -> None:
     """Set the folder and the variables of this process, which runs no task.
 
-    A program keeps what its own imports, initializer and loaders have set, until it changes the same thing.
+    A program keeps the variables that its own calls have set, until it changes them itself.
     """
-    is_same_program = wanted.is_of_program(last)
     if not is_same_program or wanted.folder != last.folder:
-        os.chdir(wanted.folder)
-    follow_variables(
-        changes_between(last.variables if is_same_program else own_variables(), wanted.variables)
-    )
+        RUN_FOLDER.move_to(wanted.folder)
+    if is_same_program:
+        follow_variables(changes_between(last.variables, wanted.variables))
+    else:
+        reset_variables(last.variables, wanted.variables)

@@ -14,6 +14,7 @@ from concurrent.futures import ProcessPoolExecutor
 
 import pytest
 from polling import SOON, until
+from state_changes import restoring_settings
 
 import agentflow as af
 from agentflow.execution.task_context.caller_settings import CallerSettings, ChangedSetting
@@ -21,11 +22,11 @@ from agentflow.executors import interpreter_settings
 from agentflow.executors.interpreter_settings import (
     RECURSION_LIMIT,
     TIME_ZONE,
+    UMASK,
     InterpreterSettings,
     Overrides,
     TimeZone,
     read_settings,
-    write_setting,
 )
 
 UTF8 = "C.UTF-8"
@@ -52,13 +53,9 @@ def defaults(monkeypatch):
 
 @contextlib.contextmanager
 def changed(numbers=UTF8, zone="JST-9", limit=4321):
-    before = read_settings()
-    setter(numbers, zone, limit)()
-    try:
+    with restoring_settings():
+        setter(numbers, zone, limit)()
         yield
-    finally:
-        for name, value in before.items():
-            write_setting(name, value)
 
 
 def setter(numbers, zone, limit):
@@ -243,15 +240,34 @@ def test_overlapping_calls_share_the_highest_recursion_limit_without_a_warning()
     assert sys.getrecursionlimit() == 1000
 
 
-def test_a_call_that_ends_during_an_import_does_not_cost_later_calls_their_settings():
+def test_what_a_call_sets_stays_until_the_program_changes_that_setting():
     overrides = Overrides()
-    settings = sent({"LC_NUMERIC": UTF8}).interpreter
-    admission = overrides.enter(settings)
-    with overrides.yielding():
+
+    def call(limit, fn=sys.getrecursionlimit):
+        admission = overrides.enter(sent({RECURSION_LIMIT: limit}).interpreter)
+        value = fn()
         overrides.leave(admission)
-    admission = overrides.enter(settings)
-    assert locale.setlocale(locale.LC_NUMERIC) == UTF8
-    overrides.leave(admission)
+        return value
+
+    overrides.owns_process = True
+    call(2000, lambda: sys.setrecursionlimit(9000))
+    assert [call(limit) for limit in (2000, 2000, 3000, 2000)] == [9000, 9000, 3000, 2000]
+
+
+def test_a_call_beside_one_that_has_set_the_locale_is_not_warned():
+    first = sent({"LC_NUMERIC": "C"})
+    second = sent({"LC_NUMERIC": "C", RECURSION_LIMIT: 2000})
+
+    def overlap():
+        locale.setlocale(locale.LC_NUMERIC, UTF8)
+        return second.call(locale.setlocale, locale.LC_NUMERIC)
+
+    assert first.call(overlap) == UTF8
+
+
+def test_a_call_that_needs_another_umask_than_a_running_one_is_warned():
+    with pytest.warns(ChangedSetting, match="the umask should be 0o027 for this task, but is 0o007"):
+        sent({UMASK: 0o007}).call(sent({UMASK: 0o027}).call, int)
 
 
 def test_the_settings_are_no_part_of_a_cache_key(tmp_path):

@@ -3,7 +3,6 @@
 - `current_task`, `once_per_process` and `shell` are for use in tasks.
 - `initializer` runs the initializer of a cluster, and `initialized_globals` gives tasks the variables that it sets.
 - `caller_settings` applies the program's settings of libraries, with `pandas_options` and `chart_settings`.
-  `library_state` restores those that a task has changed in a worker process.
 - `copy_writes` warns when calls change the `copied_variables` of their function.
 - `task_seeds` implements `task_seed=`. `output_hooks` attributes log records and tqdm bars to their task.
 """

@@ -4,8 +4,8 @@ A task runs with the caller's settings on any thread and in any process, and res
 afterwards. Only non-default settings of libraries that are already imported are captured.
 
 pandas options are global to a process. An option that a running task has set is therefore never changed for
-another task, which gets a warning instead. The locale, the time zone and the recursion limit are global too; see
-`executors.interpreter_settings`.
+another task, which gets a warning instead. The locale, the time zone, the umask and the recursion limit are global
+too; see `executors.interpreter_settings`.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class CallerSettings(NamedTuple):
     watch : CallWatch or None
         Is told of each call that shares the program's variables. It is not pickled.
     interpreter : InterpreterSettings or None
-        The locale, time zone and recursion limit, for calls in other processes. The cache does not compare them.
+        The locale, time zone, umask and recursion limit, for calls in other processes. The cache does not compare them.
 
     Examples
     --------

@@ -33,16 +33,3 @@ def changed_rc_params() -> Mapping[str, bytes]:
         }
         _latest = values, changed
     return changed
-
-
-def read_rc_params() -> dict[str, Any]:
-    """Return all settings of the imported Matplotlib, apart from the backend."""
-    values = dict(dict.items(sys.modules["matplotlib"].rcParams))
-    for key in _OF_THE_PROCESS:
-        values.pop(key, None)
-    return values
-
-
-def write_rc_param(key: str, value: Any) -> None:
-    """Set a setting to a value that `read_rc_params` has returned."""
-    dict.__setitem__(sys.modules["matplotlib"].rcParams, key, value)

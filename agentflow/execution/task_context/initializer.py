@@ -24,7 +24,8 @@ from agentflow._util.text import short_repr
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.task_context.initialized_globals import InitializedGlobals
-from agentflow.executors.process_state import setting_up
+from agentflow.executors.leaks import detector
+from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.serialization.exceptions import message_of
 from agentflow.serialization.packing import pack
@@ -142,7 +143,7 @@ class _State:
     def _initialize_thread(self) -> None:
         self._thread.context = contextvars.Context()
         try:
-            with setting_up(), _outside_loop():
+            with detector.exempt(), RUN_FOLDER.keeping(), _outside_loop():
                 self._thread.context.run(self.call)
         except (Exception, SystemExit) as error:
             self._thread.failure = (
@@ -153,6 +154,12 @@ class _State:
         self._thread.failure = ""
         if self._variables is not None:
             self._variables.collect()
+
+
+def forget_initializers() -> None:
+    """Make the initializers of other processes run again here, for the calls that are unpickled from now on."""
+    with _lock:
+        _received.clear()
 
 
 @contextlib.contextmanager

@@ -29,7 +29,9 @@ from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.global_state.calls import RunningCall, call_here
-from agentflow.executors.process_state import setting_up
+from agentflow.executors.leaks import detector
+from agentflow.executors.run_folder import RUN_FOLDER
+from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
 from agentflow.serialization.exceptions import pack_exception, unpack_exception
@@ -60,12 +62,16 @@ class _Round(NamedTuple):
 class _Value:
     """The cached result for one set of arguments. The lock is held while it is being computed."""
 
-    __slots__ = ("is_made", "lock", "value")
+    __slots__ = ("is_made", "lacks_variables", "lock", "value", "variables")
 
     def __init__(self) -> None:
         self.lock = free_in_children(threading.RLock())
         self.is_made = False
         self.value: Any = None
+        self.variables: Changes = {}
+        """The environment variables that changed while it was computed."""
+        self.lacks_variables = False
+        """Whether those changes have been undone since."""
 
 
 class _Version:
@@ -150,12 +156,18 @@ class OncePerProcess(Generic[P, T]):
         if not kept.is_made:
             with kept.lock:
                 if not kept.is_made:  # another thread may have computed it while this one waited
+                    before = _unobserved_variables()
                     kept.value = self._load_unless_failed(version, kept, args, kwargs)
+                    kept.variables = changes_between(before, _unobserved_variables())
                     observation = listener.get()
                     version.has_unobserved |= observation is None
                     version.has_uncacheable |= bool(observation and observation.uncacheable_reason)
                     kept.is_made = True
                     version.forget_failures(kept)
+        elif kept.lacks_variables:
+            with setting(listener, None):
+                apply_changes(kept.variables)
+            kept.lacks_variables = False
         made: T = kept.value
         return made
 
@@ -225,7 +237,7 @@ class OncePerProcess(Generic[P, T]):
             version.loads += 1
             self._loads += 1
         try:
-            with setting_up():
+            with detector.exempt(), RUN_FOLDER.keeping():
                 return self.__wrapped__(*args, **kwargs)
         finally:
             with _lock:
@@ -358,6 +370,18 @@ def count_loads(name: Name) -> tuple[object, int]:
     """Return a token of a function's current version in this process, and how often that version has been called."""
     found = _versions.get(name)
     return (found.token, found.loads) if found is not None and found.loads else (None, 0)
+
+
+def note_variables_reset() -> None:
+    """Make the next use of each value set the environment variables again that its function has set. No call is running."""
+    for version in _versions.copy().values():
+        for value in version.values.copy().values():
+            value.lacks_variables = bool(value.variables)
+
+
+def _unobserved_variables() -> dict[str, str]:
+    with setting(listener, None):  # otherwise the task's result would depend on all of them
+        return variables_here()
 
 
 def _cache_key(fn: Callable[..., Any], mark: bytes) -> Name:

@@ -30,11 +30,6 @@ class PandasOptions:
         self._locate = config._get_root
         self._columns = functools.cache(self._list_columns)
 
-    def values(self) -> dict[str, Any]:
-        """Return all options."""
-        keys, holders, names, _, _ = self._columns(len(self.known))
-        return dict(zip(keys, map(operator.getitem, holders, names), strict=True))
-
     def changed(self) -> dict[str, Any]:
         """Return the options that differ from their defaults."""
         keys, holders, names, defaults, _ = self._columns(len(self.known))

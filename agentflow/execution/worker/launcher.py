@@ -129,7 +129,7 @@ class RunnerLauncher:
     on_capped : callable, optional
         Called when an order with `max_running=` takes a slot of its own.
     enter_run : callable, optional
-        `enter_run(run, is_idle)` is called before work starts that no helper process has taken; see `ProcessState`.
+        `enter_run(run, is_idle)` is called before work starts that no helper process has taken; see `RunFolder`.
     """
 
     def __init__(

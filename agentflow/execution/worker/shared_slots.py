@@ -176,7 +176,8 @@ class SharedSlots:
         runner_key = -first_call
         loop: SharedLoop | ProcessLoop
         if isinstance(self._runner, ProcessRunner):
-            loop = ProcessLoop(self._runner, runner_key, self._call_ended, self._clock, self._receive)
+            run = self._orders[first_call].run
+            loop = ProcessLoop(self._runner, runner_key, run, self._call_ended, self._clock, self._receive)
         else:
             loop = SharedLoop(self._call_ended, self._clock)
         return _Slot(loop_id, runner_key, loop)
