@@ -7,7 +7,8 @@ reads counts as an edit. Redefining a function unchanged keeps the values.
 A worker process unpickles a task's function and globals for every task. The values are therefore cached in
 this module, and the function finds them by a digest that is pickled with it.
 
-A loader that has failed is not run again in the same `_Round`, whose other calls get copies of its exception.
+A loader that has failed is tried again by the next call. After `MAX_FAILURES` in a row, the other calls of that run get copies
+of its exception, so that a slow loader does not fail once for each of them.
 """
 
 from __future__ import annotations
@@ -43,20 +44,36 @@ T = TypeVar("T")
 
 Name: TypeAlias = tuple[str, ...]
 
+MAX_FAILURES: Final = 5
+"""How often in a row a loader may fail in one run and process before that run stops calling it."""
+
 _REMEMBERED_RUNS: Final = 1024
 _REMEMBERED_FAILURES: Final = 64
 
 
 class _Round(NamedTuple):
-    """The attempts of a run that have the same number, up to the next `run.retry()`."""
+    """The attempts of a run, up to the next `run.retry()`."""
 
     run: str
     opened: tuple[float, int]
-    number: int
 
     @classmethod
     def of(cls, order: Order) -> _Round:
-        return cls(order.run, order.opened, order.number)
+        return cls(order.run, order.opened)
+
+
+class _Failures(NamedTuple):
+    """The failures of a loader for one value in one round. They are in a row, since a success ends all loading."""
+
+    total: int = 0
+    numbers: frozenset[int] = frozenset()
+    """The numbers of the attempts in which it has failed."""
+    latest: bytes = b""
+    """The exception, pickled so that it keeps no frames alive."""
+
+    def is_final_for(self, order: Order) -> bool:
+        """Return whether an attempt does without loading. Each of the `retries=` is worth one more try."""
+        return self.total >= MAX_FAILURES and order.number in self.numbers
 
 
 class _Value:
@@ -84,19 +101,21 @@ class _Version:
         self.token = object()
         """Stands for the version without keeping its values alive."""
         self.values: dict[Hashable, _Value] = {}
-        self.failures: dict[tuple[_Value, _Round], bytes] = {}
-        """The latest exceptions of the function, pickled so that they keep no frames alive. `_lock` guards changes."""
+        self.failures: dict[tuple[_Value, _Round], _Failures] = {}
+        """Those of the latest rounds. `_lock` guards changes."""
         self.loads = 0
         """How often the function has been called. It only ever grows, and `_lock` guards that."""
         self.has_unobserved = self.has_uncacheable = False
         """Whether a value was made outside an observed task, or in one whose result could not be stored."""
 
     def note_failure(self, value: _Value, call: RunningCall, error: Exception) -> None:
-        """Keep an exception for the other calls of a round."""
+        """Count a failure, and keep its exception for the other calls of the round."""
         with setting(listener, None):  # the files that this looks at are not the task's
             packed = pack_exception(error)
+        key = value, _Round.of(call.order)
         with _lock:
-            self.failures[value, _Round.of(call.order)] = packed
+            earlier = self.failures.get(key, _Failures())
+            self.failures[key] = _Failures(earlier.total + 1, earlier.numbers | {call.order.number}, packed)
             if len(self.failures) > _REMEMBERED_FAILURES:
                 del self.failures[next(iter(self.failures))]
 
@@ -212,16 +231,21 @@ class OncePerProcess(Generic[P, T]):
             return self._name, self._mark
 
     def _load_unless_failed(self, version: _Version, value: _Value, args: Any, kwargs: Any) -> T:
-        """Call the function, or raise what it has raised for another call of this round."""
+        """Call the function, or raise its latest exception if it has failed too often in this round."""
         call = call_here()
         # A simulated task has no capture. It must replay alike, whatever an earlier simulation has left here.
         if call is None or captured_output.current() is None:
             return self._load(version, args, kwargs)
         is_own_retry = value in call.failed_loads
-        packed = None if is_own_retry else version.failures.get((value, _Round.of(call.order)))
-        if packed is not None:
+        failures = version.failures.get((value, _Round.of(call.order)))
+        if failures and failures.is_final_for(call.order) and not is_own_retry:
             call.failed_loads += (value,)
-            raise unpack_exception(packed)
+            copy = unpack_exception(failures.latest)
+            copy.add_note(
+                f"{name_of(self.__wrapped__)}() has failed {failures.total} times in a row, so this task got its last error "
+                "without calling it; run.retry() tries again"
+            )
+            raise copy
         try:
             return self._load(version, args, kwargs)
         except NotYet:  # the task is called again under the same number, and must find out whether to wait on
@@ -317,9 +341,9 @@ def once_per_process(fn: Callable[P, T]) -> OncePerProcess[P, T]:
     The value is cached by the function's arguments until the process exits, `release()` is called, or the
     function, a helper, a global or an environment variable that it reads changes.
 
-    If the function raises, the other tasks of that run in the process get a copy of the exception without calling it.
-    It is called again for each of the `retries=`, after `run.retry()`, in another run, outside a task, and by a task
-    that catches the exception and asks again.
+    If the function raises, the next call tries again. After five failures in a row, the other tasks of that run in the
+    process get a copy of the exception without calling it. It is still called once for each of the `retries=`, after
+    `run.retry()`, in another run, outside a task, and by a task that catches the exception and asks again.
 
     Parameters
     ----------

@@ -14,6 +14,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.errors import InvalidConfig
+from agentflow.execution.task_context.once_per_process import MAX_FAILURES
 from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import unpack
 
@@ -300,10 +301,31 @@ def one_process(request):
         yield cluster
 
 
-def test_a_failed_loader_runs_once_in_a_run_and_each_task_gets_its_own_error(one_process, flaky):
-    cell = flaky(failures=1)
+@pytest.mark.parametrize("failures", [1, MAX_FAILURES - 1])
+@pytest.mark.parametrize("is_async", [False, True], ids=["function", "coroutine"])
+def test_each_of_a_few_failures_of_a_loader_fails_one_call(one_process, flaky, failures, is_async):
+    cell = flaky(failures)
+    classify = cell.classify
+
+    async def classify_later(number):
+        return classify(number)
+
+    run = (
+        one_process.map(classify_later, range(30), concurrency=4)
+        if is_async
+        else one_process.map(classify, range(30))
+    )
+    results = run.results(errors="return", timeout=SOON).values()
+    assert sum(isinstance(each, cell.HubDown) for each in results) == failures
+    assert cell.loads() == failures + 1
+
+
+def test_a_run_gives_up_on_a_loader_that_keeps_failing_and_each_task_gets_its_own_error(one_process, flaky):
+    cell = flaky(failures=MAX_FAILURES)
     errors = one_process.map(cell.classify, range(30)).results(errors="return", timeout=SOON).values()
-    assert cell.loads() == 1
+    assert cell.loads() == MAX_FAILURES
+    notes = [" ".join(getattr(error.__cause__, "__notes__", ())) for error in errors]
+    assert sum("model() has failed 5 times in a row" in each for each in notes) == 30 - MAX_FAILURES
     for error in errors:
         assert isinstance(error, cell.HubDown)
         assert isinstance(error.__cause__.__cause__, KeyError)
@@ -312,36 +334,42 @@ def test_a_failed_loader_runs_once_in_a_run_and_each_task_gets_its_own_error(one
     assert one_process.map(cell.classify, range(3)).result(timeout=SOON) == [10, 11, 12]
 
 
-def test_a_failed_loader_runs_once_for_the_rows_of_all_chunks(one_process, flaky):
+def test_a_run_gives_up_on_a_loader_for_the_rows_of_all_chunks(one_process, flaky):
     cell = flaky(failures=100)
     one_process.apply(cell.classify, af.grid(number=range(12)), chunksize=4).wait(SOON)
-    assert cell.loads() == 1
+    assert cell.loads() == MAX_FAILURES
 
 
-def test_retries_run_a_failed_loader_once_for_each_attempt_number(one_process, flaky):
-    cell = flaky(failures=2)
-    run = one_process.map(cell.classify, range(20), retries=2, retry_on=cell.HubDown)
-    assert run.result(timeout=SOON) == list(range(10, 30))
-    assert cell.loads() == 3
+def test_retries_run_a_loader_that_was_given_up_once_for_each_attempt_number(one_process, flaky):
+    cell = flaky(failures=1000)
+    one_process.map(cell.classify, range(20), retries=2, retry_on=cell.HubDown).wait(SOON)
+    assert MAX_FAILURES <= cell.loads() <= MAX_FAILURES + 2
 
 
-def test_each_retry_of_a_run_runs_a_failed_loader_once_more(one_process, flaky):
-    cell = flaky(failures=3)
-    run = one_process.map(cell.classify, range(5)).wait(SOON)
-    assert not run.retry().wait(SOON).ok
-    assert cell.loads() == 2
-    run.retry(tasks=["classify[0]"]).wait(SOON)
-    assert run.retry(tasks=["classify[1]"]).result("classify[1]", timeout=SOON) == 11, (
-        "though its attempt is the third too"
+def test_a_task_outlasts_as_many_failures_of_a_loader_as_it_has_retries(one_process, flaky):
+    cell = flaky(failures=MAX_FAILURES + 1)
+    run = one_process.submit(
+        cell.classify, 1, retries=MAX_FAILURES + 1, retry_on=cell.HubDown, backoff=af.Backoff(base_secs=0)
     )
+    assert run.result(timeout=SOON) == 11
+
+
+def test_each_retry_of_a_run_tries_a_loader_that_was_given_up(one_process, flaky):
+    cell = flaky(failures=2 * MAX_FAILURES + 1)
+    run = one_process.map(cell.classify, range(8)).wait(SOON)
+    assert not run.retry().wait(SOON).ok
+    assert cell.loads() == 2 * MAX_FAILURES
+    run.retry(tasks=["classify[0]"]).wait(SOON)
+    assert run.retry(tasks=["classify[1]"]).result("classify[1]", timeout=SOON) == 11
 
 
 def test_a_task_that_catches_the_error_of_a_loader_can_try_it_again(one_process, flaky):
-    cell = flaky(failures=2)
+    cell = flaky(failures=MAX_FAILURES + 1)
     model = cell.model
+    tries = MAX_FAILURES + 1
 
     def patient(number):
-        for _ in range(2):
+        for _ in range(tries):
             with contextlib.suppress(OSError):
                 return model() + number
         return model() + number
@@ -350,20 +378,20 @@ def test_a_task_that_catches_the_error_of_a_loader_can_try_it_again(one_process,
 
 
 def test_a_failed_loader_still_runs_for_other_arguments_and_for_the_program(flaky):
-    cell = flaky(failures=2)
+    cell = flaky(failures=2 * MAX_FAILURES)
     with af.Cluster(masters=1, workers=1) as cluster:
-        cluster.map(cell.model, ["small", "large"] * 3).wait(SOON)
-    assert cell.loads() == 2
+        cluster.map(cell.model, ["small", "large"] * 8).wait(SOON)
+    assert cell.loads() == 2 * MAX_FAILURES
     assert cell.model("small") == 10
 
 
 @pytest.mark.parametrize("make", [af.Cluster, af.Simulation])
 def test_the_same_run_on_another_cluster_runs_a_failed_loader_again(flaky, make):
-    cell = flaky(failures=1)
+    cell = flaky(failures=MAX_FAILURES)
     outcomes = []
     for _ in range(2):
         with make(masters=1, workers=1) as cluster:
-            outcomes.append(cluster.submit(cell.classify, 1).wait(SOON).ok)
+            outcomes.append(cluster.map(cell.classify, range(MAX_FAILURES)).wait(SOON).ok)
     assert outcomes == [False, True]
 
 
@@ -421,6 +449,6 @@ def test_a_result_from_the_copy_of_a_loaders_error_is_not_reused_once_the_file_e
             return "default"
 
     with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
-        assert cluster.map(classify, range(4)).result(timeout=SOON) == ["default"] * 4
+        assert cluster.map(classify, range(9)).result(timeout=SOON) == ["default"] * 9
         path.write_text("trained")
-        assert cluster.map(classify, range(4)).result(timeout=SOON) == ["trained"] * 4
+        assert cluster.map(classify, range(9)).result(timeout=SOON) == ["trained"] * 9
