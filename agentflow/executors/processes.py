@@ -2,6 +2,9 @@
 
 Each slot has its own process, so a crash or a timeout never affects a call in another slot.
 
+No process starts before a call needs it. A child inherits more than could be compared or sent later, such as resource limits,
+open files and the variables that Python reads at its start, and a program may set those after it has created its cluster.
+
 A call may wait `Behind` another one. It is then packed and sent while the other runs, and inherits that one's process.
 """
 
@@ -153,14 +156,6 @@ class ProcessRunner:
 
     def __repr__(self) -> str:
         return f"<ProcessRunner {self.name}: {self._busy_slots} of {self.slots} slots busy>"
-
-    def start_idle_process(self, preload: str) -> None:
-        """Start a process for a later call, without waiting for it. Meanwhile it imports the module `preload`."""
-        with self._lock:
-            environment = self._environment()
-        process = self._new_process(environment, preload)
-        with self._lock:
-            self._idle.append(process)
 
     def start(self, key: int, call: BoundCall, done: Done) -> None:
         """Run `call()` in a free process, then `done(key, outcome)` in a thread of this one."""
@@ -428,9 +423,9 @@ class ProcessRunner:
             else:
                 return process
 
-    def _new_process(self, environment: object, preload: str = "") -> WorkerProcess:
+    def _new_process(self, environment: object) -> WorkerProcess:
         close_at_exit()
-        process = WorkerProcess(self._processes, environment, preload)
+        process = WorkerProcess(self._processes, environment)
         with self._lock:
             self._started.add(process)
         return process

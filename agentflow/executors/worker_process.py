@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import importlib
 import multiprocessing
 import os
 import pickle
@@ -68,8 +67,6 @@ class WorkerProcess:
         The number of worker processes that share the machine's cores.
     environment : object
         The state that it inherited, which its owner compares to find outdated processes.
-    preload : str
-        A module that it imports before its first call, if any.
 
     Attributes
     ----------
@@ -77,7 +74,7 @@ class WorkerProcess:
         How much it has grown, once that is so much that it should be replaced.
     """
 
-    def __init__(self, processes: int, environment: object, preload: str = "") -> None:
+    def __init__(self, processes: int, environment: object) -> None:
         self.environment = environment
         self.leaked_bytes = 0
         self._is_ready = False
@@ -90,7 +87,7 @@ class WorkerProcess:
         self._mark = janitor.new_mark()
         self._process = loky_process()(
             target=_serve,
-            args=(child_end, asked_end, method, self._mark, preload),
+            args=(child_end, asked_end, method, self._mark),
             name="agentflow-worker",
             env=thread_limits(processes),
         )
@@ -278,9 +275,7 @@ def _send(kind: int, body: bytes) -> None:
         _Program.connection.send_bytes(bytes([kind]) + body)
 
 
-def _serve(
-    connection: Connection, questions: Connection, start_method: str | None, mark: int, preload: str
-) -> None:
+def _serve(connection: Connection, questions: Connection, start_method: str | None, mark: int) -> None:
     janitor.carry_mark(mark)
     set_start_method(start_method)
     # Once it has freed a block of this size, glibc keeps the buffers of one call for the next, instead of returning them to
@@ -299,8 +294,6 @@ def _serve(
     OVERRIDES.owns_process = True
     RUN_FOLDER.begin()
     _Program.variables.update(variables_here())
-    if preload:
-        importlib.import_module(preload)
     try:
         _send(READY, b"")
         has_leaked = False

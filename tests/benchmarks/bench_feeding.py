@@ -39,8 +39,7 @@ class Job(NamedTuple):
 JOBS = [
     Job("5ms", "16 processes, 4,800 calls of 5 ms", "many_cores", 0.005),
     Job("1ms", "16 processes, 24,000 calls of 1 ms", "many_cores", 0.001),
-    Job("first", "a first map of 10,000 texts, two seconds after `Cluster()`", "first_map", 2),
-    Job("at-once", "the same without a pause", "first_map", 0),
+    Job("first", "a first map of 10,000 texts", "first_map", 10_000),
     Job("busy", "700 paths in pure Python, while ten other programs compute", "busy_machine", 10),
     Job("killed", "50,000 brief calls at a home", "lost_workers", 3, ("no fault", "killed"), WITH_FAULTS),
 ]

@@ -76,8 +76,8 @@ def many_cores(side: str, call_secs: float) -> float:
     return timed(run, nap, items)
 
 
-def first_map(side: str, pause_secs: float) -> float:
-    """Clean texts of about 0.1 ms each. An analyst types in the pause, and joblib starts its processes with the map."""
+def first_map(side: str, count: float) -> float:
+    """Clean texts of about 0.1 ms each. Each side starts its processes with the map."""
 
     def clean(text: str) -> list[str]:
         text = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().lower()
@@ -96,10 +96,8 @@ def first_map(side: str, pause_secs: float) -> float:
         "late",
     ]
     rng = random.Random(0)
-    texts = [" ".join(rng.choices(words, k=80)) for _ in range(10_000)]
-    run = map_of(side)
-    time.sleep(pause_secs)
-    return timed(run, clean, texts)
+    texts = [" ".join(rng.choices(words, k=80)) for _ in range(int(count))]
+    return timed(map_of(side), clean, texts)
 
 
 def busy_machine(side: str, programs: float) -> float:

@@ -1,44 +1,20 @@
 """Prepares processes, so that calls neither wait for imports nor fail because of them.
 
-- A new cluster calls `start_early`, so that its first processes have imported agentflow when the first calls arrive.
-- Before `executor="auto"` sends a function's calls to a process, the process pool *loads* the function there: it runs
-  `loading_call` in the process, and passes the outcome to `why_not_loaded`. If that gives a reason, the calls stay on
-  threads. This happens, for example, if the program has assigned `mylib.RATE = 2`, while a new import of `mylib` has 1.
+Before `executor="auto"` sends a function's calls to a process, the process pool *loads* the function there: it runs
+`loading_call` in the process, and passes the outcome to `why_not_loaded`. If that gives a reason, the calls stay on
+threads. This happens, for example, if the program has assigned `mylib.RATE = 2`, while a new import of `mylib` has 1.
 """
 
 from __future__ import annotations
 
 import functools
 import importlib
-import logging
 from collections.abc import Callable, Sequence
-from typing import Final
 
 from agentflow.execution.cache.ambient import Ambient, ambient_mismatch, ambient_of
 from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.processes.process_batch import prepare_process
 from agentflow.executors.base import CallOutcome
-from agentflow.executors.processes import ProcessRunner
-
-_log = logging.getLogger("agentflow")
-
-EARLY_PROCESSES: Final = 4
-"""At most this many processes start with a cluster. Each takes about 30 MB, so the others wait until a job needs them.
-
-`cluster.local_backend` applies this limit when it picks the runners for `start_early`.
-"""
-
-
-def start_early(runners: Sequence[ProcessRunner]) -> None:
-    """Start a process for each runner. It imports this module, and with it everything that a batch needs."""
-    try:
-        for runner in runners:
-            runner.start_idle_process(preload=__name__)
-    except (OSError, AssertionError, RuntimeError) as error:
-        # `multiprocessing` allows no children in a daemonic process, nor in one that is still importing its main module.
-        _log.info(
-            "no process could start with the cluster (%s); the first call that needs one tries again", error
-        )
 
 
 def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:

@@ -278,7 +278,7 @@ class RunnerLauncher:
             return
         if self._enter_run:
             self._enter_run((work if isinstance(work, Order) else work[0]).run, self._is_idle)
-        worker_runner = self.worker_runner(node_id, incarnation, done)
+        worker_runner = self._runner_of(node_id, incarnation, done)
         if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
             if node_id not in self._on_threads:
                 threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self.calls.clock)
@@ -293,7 +293,7 @@ class RunnerLauncher:
         finally:
             self._is_launching = False
 
-    def worker_runner(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
+    def _runner_of(self, node_id: NodeId, incarnation: int, done: ReportEnds) -> WorkerRunner:
         """Return the `WorkerRunner` of a worker's incarnation, which is created on first use."""
         current = self._workers.get(node_id)
         if current is None or current.number != incarnation:
