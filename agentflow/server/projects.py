@@ -102,7 +102,7 @@ class Projects:
         """The most recently chosen one is last. Other threads read the list, so it is replaced and never changed."""
         self._routes: dict[tuple[RunId, str], _Route] = {}
         self._program_of: dict[RunId, str] = {}
-        """For the runs that have a route. Other threads look up single entries."""
+        """For the runs that are routed to this process. Other threads look up single entries."""
         self._programs: set[str] = set()
         """Those whose calls may have changed this process's variables."""
         self._admissions = 0
@@ -135,13 +135,13 @@ class Projects:
                 oldest_run, oldest_payload = next(iter(self._routes))
                 del self._routes[oldest_run, oldest_payload]
                 self._program_of.pop(oldest_run, None)
-            self._program_of[run] = code.program
             route = self._routes[run, payload] = self._choose_route(
                 code, self._surroundings_of(run, code), is_idle()
             )
             self._forget(payload)
         if route.guest is None:
             self._programs.add(route.code.program)
+            self._program_of[run] = route.code.program
             return False
         route.guest.process.launch(node_id, incarnation, attempt, work, done)
         return True
@@ -247,9 +247,8 @@ class Projects:
         if decision is Decision.REFUSED:
             return False
         if is_idle:
-            move_into(
-                wanted, current, is_same_program=wanted.is_of_program(current) and not has_served_others
-            )
+            is_same_program = wanted.is_of_program(current) and not has_served_others
+            move_into(wanted, current, is_same_program=is_same_program)
             self._programs.clear()
         if decision is Decision.DROPPED:
             self._objects.forget_calls()
