@@ -76,11 +76,6 @@ class Placer:
         self._latest_files: list[TemporaryValue] = []
         """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
 
-    @property
-    def may_move_calls(self) -> bool:
-        """Whether `executor="auto"` can gain from processes on this machine."""
-        return not self._why_threads((), TaskOptions())
-
     def place(self, run: SubmitRun | Grown, table: CallTable, parent: Placements | None = None) -> None:
         """Set `table.placements`, or raise if an `executor=` cannot be honoured.
 
