@@ -23,6 +23,7 @@ The packages:
 
 - `submission` turns a workflow into calls, and `worker` has the steps above.
 - `placement` chooses between threads and processes for `executor=`, and takes the snapshots of functions.
+- `module_variables` gives processes the values that the program has assigned in its imported modules.
 - `admission` decides when a batch starts on a thread or in the pool. `processes` runs it in another process, and
   `engines` on Dask or Ray.
 - `task_context` is what a task's code finds around it, and `global_state` keeps the seeds and the figures of concurrent

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import importlib
 import os
+import random
 import sys
 from typing import Any, Final
 
@@ -26,6 +27,23 @@ def module_of_generator(value: Any) -> str | None:
     """
     module = _MODULES.get(type(value).__name__)
     return module if module and module in sys.modules and value is global_generator(module) else None
+
+
+def is_own_generator(value: Any) -> bool:
+    """Return whether a value is a random generator with a state, other than a global one. Its copies repeat its numbers."""
+    numpy = sys.modules.get("numpy.random")  # a task may be in the middle of importing it
+    kinds = (random.Random, getattr(numpy, "Generator", ()), getattr(numpy, "RandomState", ()))
+    has_state = issubclass(type(value), kinds) and not issubclass(type(value), random.SystemRandom)
+    return has_state and not module_of_generator(value)
+
+
+def given_seed(generator: Any) -> int | None:
+    """Return the seed of a generator from `default_rng(seed)`, or None for any other value."""
+    if type(generator) is not getattr(sys.modules.get("numpy.random"), "Generator", None):
+        return None
+    entropy = getattr(generator.bit_generator.seed_seq, "entropy", None)
+    # Without a seed, NumPy takes 128 bits from the system.
+    return entropy if type(entropy) is int and entropy < 2**64 else None
 
 
 def global_generator(module: str) -> Any:

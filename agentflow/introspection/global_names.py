@@ -39,6 +39,14 @@ def assigned_globals(code: types.CodeType, *, nested: bool = True) -> tuple[str,
     return tuple(step.argval for step in steps if step.opname == "STORE_GLOBAL")
 
 
+@functools.lru_cache(maxsize=1024)
+def reassigned_attributes(code: types.CodeType) -> frozenset[str]:
+    """Return the names of the attributes that code both reads and assigns, on whatever objects."""
+    steps = list(all_instructions(code))
+    assigned = {step.argval for step in steps if step.opname == "STORE_ATTR"}
+    return frozenset(step.argval for step in steps if step.opname == "LOAD_ATTR" and step.argval in assigned)
+
+
 def attribute_names(code: types.CodeType) -> set[str]:
     """Return the names of all globals and attributes in code, also in its inner functions."""
     return {name for part in nested_code(code) for name in part.co_names}

@@ -52,7 +52,8 @@ def written_only(code: CodeType) -> dict[str, set[Write]]:
     return {name: found for name, found in writes.items() if found}
 
 
-def writes_to(code: CodeType, name: str) -> set[Write]:
+@functools.lru_cache(1024)
+def writes_to(code: CodeType, name: str) -> frozenset[Write]:
     """Return how code writes to a global, a variable of its closure or an attribute with this name."""
     loads = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_ATTR")
     found = (
@@ -61,7 +62,7 @@ def writes_to(code: CodeType, name: str) -> set[Write]:
         for at, step in enumerate(steps)
         if step.opname in loads and step.argval == name
     )
-    return set(filter(None, found))
+    return frozenset(filter(None, found))
 
 
 def _write_in(steps: Sequence[Instruction]) -> Write | None:

@@ -34,7 +34,7 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.task_output.output_buffer import BufferPool, OutputBuffer
 from agentflow.task_output.stream_proxies import proxy_for
-from agentflow.task_output.task_warnings import printed_warning
+from agentflow.task_output.task_warnings import printed_warning, show_as_is
 
 LIMIT = 64 * 1024
 """The number of characters that are kept of one task's output."""
@@ -467,6 +467,14 @@ def current() -> Capture | None:
     """Return the capture of this context or else of this thread, or None."""
     own = _in_context.get()
     return own[0] if own else _local.capture
+
+
+def show_in_task(warning: TaskWarning) -> None:
+    """Issue a warning of ours from within a call."""
+    if (capture := current()) is not None:
+        capture.warn(warning)
+    else:  # the user's own runner keeps no output
+        show_as_is(warning)
 
 
 def end() -> None:

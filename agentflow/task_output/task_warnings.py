@@ -41,6 +41,13 @@ class MixedResults(NotCached, SuspectResults):
 MIXED: Final = ((__name__, MixedResults.__name__), *NOT_CACHED)
 
 
+class UnsentWarning(SuspectResults):
+    """Calls in another process lack a value that the program has given to a variable of an imported module."""
+
+
+UNSENT: Final = ((__name__, UnsentWarning.__name__),)
+
+
 class UnseededWarning(SuspectResults):
     """A call with `task_seed=` has made a generator that the option does not seed."""
 
@@ -118,6 +125,11 @@ def show_filtered(
         warnings.showwarning(message, category, file, line)
 
 
+def show_as_is(warning: TaskWarning) -> None:
+    """Show a task's warning if this process's filters allow it."""
+    show_filtered(warning.text, _category(warning.classes), warning.file, warning.line, warning.module, {})
+
+
 class ShownWarnings:
     """Shows each distinct warning of one cluster's tasks once."""
 
@@ -135,6 +147,8 @@ class ShownWarnings:
             if texts:  # one reason for each function is enough
                 return
             is_filtered = False  # the worker made it without the module `warnings`
+        if warning.classes == UNSENT:  # likewise, but each variable has its own
+            is_filtered = False
         texts.add(text := warning.text)
         if len(texts) == MAX_WARNINGS:
             text += " (further warnings of this line are only in run.frames.attempts().stdout)"

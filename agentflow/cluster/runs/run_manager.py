@@ -79,7 +79,9 @@ from agentflow.execution.cache.unstored import warn_of_no_cache
 from agentflow.execution.cache.values import CachedValue, is_evicted, loaded, put_hit
 from agentflow.execution.engines.future_arguments import future_types
 from agentflow.execution.engines.table_futures import mark_futures
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow
+from agentflow.execution.module_variables.unsent import changed_variables
+from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow, two_of_each
 from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in
 from agentflow.execution.submission.lost_writes import LostWrites
@@ -430,6 +432,8 @@ class RunManager:
         if any(options.cap for options in command.options):
             self._shortage.check(command)
         warn_of_copied_generators(command, table)
+        if self.backend.sends_functions():
+            _note_changed_variables(command, table)
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None
         return self._shared_globals.watch(command, table)
@@ -1004,6 +1008,19 @@ class _Submission:
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():
             objects.delete(("value", attempt))
+
+
+def _note_changed_variables(command: SubmitRun, table: CallTable) -> None:
+    """Have the workers that are sent no module variables compare those that the program has changed."""
+    code: list[Any] = []
+    for at, *_ in two_of_each(command):
+        call, placement = table.calls[at], table.placement_at(at)
+        is_covered = placement and (placement.has_local_processes or placement.variables is Variables.SHARED)
+        if call is not None and not is_covered:
+            code += [call.fn, *call.args, *call.kwargs.values()]
+    initializer = table.settings.initializer
+    if changed := changed_variables(code, initializer.call if initializer else None):
+        table.settings = table.settings._replace(changed_variables=changed)
 
 
 def _checked_key(key: object) -> str:

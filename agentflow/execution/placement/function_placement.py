@@ -36,6 +36,7 @@ from agentflow.core.control.commands import CALLS, SubmitRun, TaskOptions
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
+from agentflow.execution.module_variables.offering import Offered
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.contents import CallContents
 from agentflow.execution.placement.locations import Launch
@@ -84,6 +85,8 @@ class Capture(NamedTuple):
     constants: Constants
     snapshot: Snapshot | None
     """None if there is nothing to copy, as for a function that a process can import."""
+    offered: Offered | None = None
+    """The variables of the user's imported modules, if the calls use any."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -136,6 +139,7 @@ class FunctionPlacement:
     """The mean size of one call's arguments."""
     needs: Needs = field(default_factory=Needs)
     snapshot: Snapshot | None = None
+    offered: Offered | None = None
     thread_copies: ThreadCopies | None = None
     """Set if a call that runs on a thread must use a copy of the snapshot."""
     constants: Constants = NO_CONSTANTS
@@ -194,6 +198,7 @@ class FunctionPlacement:
         self.argument_bytes = contents.argument_bytes / len(self.positions)
         self.constants = capture.constants
         self.snapshot = snapshot
+        self.offered = capture.offered
         self.is_as_submitted = is_as_submitted
         if snapshot and contents.objects and self.variables is Variables.COPIED:
             self.thread_copies = ThreadCopies(
@@ -207,6 +212,7 @@ class FunctionPlacement:
         """Free the snapshot and the threads' copies of it."""
         self.is_as_submitted = False
         self.snapshot = None
+        self.offered = None
         self.thread_copies = None
 
     def note_measured(self, calls: int, choice: Choice, *, is_on_thread: bool) -> None:
@@ -260,6 +266,10 @@ class Placements:
         # The task that joins the chunks of a map has no placement, and may get the results of any function.
         placements = self.of(orders) or self.own
         return Constants.union(placement.constants for placement in placements)
+
+    def offered_for(self, orders: Sequence[Order]) -> list[Offered]:
+        """Return the module variables of a batch's functions."""
+        return [offered for placement in self.of(orders) if (offered := placement.offered)]
 
     def rules_for(self, run: SubmitRun) -> Rules:
         """Return the rules by which the masters should batch the calls. The run's own rules suit threads."""

@@ -6,6 +6,7 @@ workflow that a task has returned. It takes four steps:
 1. Group the calls by their function and options. Each group gets one placement.
 2. Check the group's `executor=`, and derive from it where the calls run and which variables they see.
 3. If calls may go to another process on this machine, pickle the function with its variables: that is the *snapshot*.
+   The variables of imported modules are taken with it; see `module_variables`.
 4. For `executor="auto"`, look for a reason why only threads or only processes will do. Without one, the process pool
    decides later, from measurements.
 
@@ -29,6 +30,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig, Unpicklable
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.module_variables.offering import ModuleOffers
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.choice import Choice, Job
@@ -72,6 +74,7 @@ class Placer:
     ) -> None:
         self._executors_for = executors_for
         self._blobs = Blobs(new_path)
+        self._module_offers = ModuleOffers(self._blobs)
         self._cores = core_count()
         self._latest_files: list[TemporaryValue] = []
         """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
@@ -114,8 +117,9 @@ class Placer:
                 placement.set_snapshot(capture, is_as_submitted=False)
 
     def close(self) -> None:
-        """Free the caches of the threads' copies of memoized functions, as the end of a process does for its copies."""
+        """Free the values of module variables, and the caches of the threads' copies of memoized functions."""
         forget_kept_caches()
+        self._module_offers.close()
 
     def _new_placement(
         self,
@@ -192,7 +196,14 @@ class Placer:
         earlier_classes |= {key: code for key, code in contents.code.items() if _is_class_with_methods(code)}
         if capture.snapshot and capture.snapshot.files:
             self._latest_files = capture.snapshot.files
-        return capture
+        initializer = table.settings.initializer
+        offered = self._module_offers.take(
+            contents.code.values(),
+            initializer.call if initializer else None,
+            takes_results=calls[-1].has_handles,
+            is_single=len(table.calls) == 1,
+        )
+        return capture._replace(offered=offered)
 
     def _pickle(self, calls: Sequence[Call], earlier_classes: dict[int, type], *, is_auto: bool) -> Capture:
         """Search some calls and take their snapshot, or raise.

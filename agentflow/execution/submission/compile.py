@@ -249,7 +249,7 @@ class CallTable:
         settings = self.settings
         has_levels = settings.log_levels != CallerSettings().log_levels
         has_settings = settings.values or settings.rc_params or settings.initializer or settings.seeds
-        if has_settings or has_levels or settings.interpreter or lookups:
+        if has_settings or has_levels or settings.interpreter or settings.changed_variables or lookups:
             return _read_table, (*parts, *rest)
         # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import random
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -19,7 +17,7 @@ from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import CallTable, two_of_each
-from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.global_generators import is_own_generator
 
 
 class CopiedGenerator(SuspectResults):
@@ -56,11 +54,4 @@ def _generators_among(fn: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> s
         fn = fn.fn
     while type(fn) is functools.partial:
         fn, values = fn.func, [*values, *fn.args, *fn.keywords.values()]
-    return {id(value) for value in values if _is_generator(value)}
-
-
-def _is_generator(value: Any) -> bool:
-    numpy = sys.modules.get("numpy.random")  # a task may be in the middle of importing it
-    kinds = (random.Random, getattr(numpy, "Generator", ()), getattr(numpy, "RandomState", ()))
-    has_state = issubclass(type(value), kinds) and not issubclass(type(value), random.SystemRandom)
-    return has_state and not module_of_generator(value)
+    return {id(value) for value in values if is_own_generator(value)}

@@ -25,7 +25,12 @@ Definitions: TypeAlias = set[tuple[str, bytes]]
 
 def functions_in(code: Iterable[Any]) -> list[FunctionType]:
     """List the user's functions that callables reach through variables, decorators, classes and modules."""
-    return [value for value in reach(code, _links_to_code) if is_users_function(value)]
+    return list(filter(is_users_function, code_in(code)))
+
+
+def code_in(code: Iterable[Any]) -> Iterator[Any]:
+    """Yield the `functions_in` callables, and all that lies on the way to them, such as classes and the values of globals."""
+    return reach(code, _links_to_code)
 
 
 def functions_called(code: Sequence[Any]) -> list[FunctionType]:

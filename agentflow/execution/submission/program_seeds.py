@@ -20,7 +20,7 @@ from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
 from agentflow.execution.submission.definitions import functions_in, uses_in
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
-from agentflow.introspection.global_generators import module_of_generator
+from agentflow.introspection.global_generators import given_seed, module_of_generator
 from agentflow.introspection.reach import members_along
 
 STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
@@ -55,15 +55,8 @@ def seeded_generators_in(functions: Sequence[FunctionType], roots: Sequence[Any]
 
 def seeded_objects_in(functions: Sequence[FunctionType]) -> dict[str, Any]:
     """Return the generators from `default_rng(seed)` that functions use, by their variables."""
-    kind = getattr(sys.modules.get(NUMPY), "Generator", None)
-    found = {}
-    for _, use, rng in uses_in(functions):
-        if type(rng) is kind:
-            entropy = getattr(rng.bit_generator.seed_seq, "entropy", None)
-            # Without a seed, NumPy takes 128 bits from the system.
-            if type(entropy) is int and entropy < 2**64 and not only_pauses(functions, {use.name}):
-                found[use.name] = rng
-    return found
+    seeded = {use.name: rng for _, use, rng in uses_in(functions) if given_seed(rng) is not None}
+    return {name: rng for name, rng in seeded.items() if not only_pauses(functions, {name})}
 
 
 def is_seeded(generator: str) -> bool:

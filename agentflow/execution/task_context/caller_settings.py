@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
+from agentflow.execution.module_variables.unsent import ChangedVariable
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
@@ -86,6 +87,8 @@ class CallerSettings(NamedTuple):
         Is told of each call that shares the program's variables. It is not pickled.
     interpreter : InterpreterSettings or None
         The locale, time zone, umask and recursion limit, for calls in other processes. The cache does not compare them.
+    changed_variables : tuple of ChangedVariable
+        The variables of the user's modules that a worker compares with its own, if it is not sent their values.
 
     Examples
     --------
@@ -106,6 +109,7 @@ class CallerSettings(NamedTuple):
     seeds: TaskSeeds | None = None
     watch: CallWatch | None = None
     interpreter: InterpreterSettings | None = None
+    changed_variables: tuple[ChangedVariable, ...] = ()
 
     @classmethod
     def capture(cls) -> CallerSettings:
@@ -183,7 +187,7 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
-        later += [None, self.interpreter]
+        later += [None, self.interpreter, self.changed_variables]
         # Earlier releases do not accept the later fields.
         while later and (not later[-1] or later[-1] == LogLevels()):
             later.pop()

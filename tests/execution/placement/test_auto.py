@@ -120,12 +120,26 @@ def helpers(tmp_path, monkeypatch):
     del sys.modules["own_helpers"]
 
 
-def test_calls_stay_on_threads_once_the_program_has_changed_a_module_that_they_read(
+def test_calls_move_with_the_value_that_the_program_has_assigned_in_a_module(notebook, auto, helpers):
+    notebook.run("import own_helpers\ndef read(_): return compute(), own_helpers.RATE")
+    helpers.RATE = 2
+    assert set(results(auto.map(notebook.read, range(20)))) == {(True, 2), (False, 2)}
+
+
+class Unsendable(int):
+    def __reduce__(self):
+        raise TypeError("it stays here")
+
+    def __deepcopy__(self, memo):
+        return self
+
+
+def test_calls_stay_on_threads_once_a_module_that_they_read_has_a_value_that_cannot_be_sent(
     notebook, auto, helpers, tmp_path
 ):
     notebook.run("import own_helpers\ndef read(_): return compute(), own_helpers.RATE")
     assert set(results(auto.map(notebook.read, range(20)))) == {(True, 1), (False, 1)}
-    helpers.RATE = 2
+    helpers.RATE = Unsendable(2)
     (tmp_path / "moved").unlink()
     run = auto.map(notebook.read, range(20))
     until(lambda: "in the module own_helpers" in str(run.explain()), interval=0.1)
@@ -142,14 +156,14 @@ def test_calls_stay_on_threads_once_the_program_has_changed_a_module_that_they_r
     ],
     ids=["reads_no_module", "reads_the_module", "needs_processes"],
 )
-def test_a_retry_stays_on_threads_if_it_reads_a_module_that_the_program_has_changed(
+def test_a_retry_stays_on_threads_if_it_reads_a_value_of_a_module_that_cannot_be_sent(
     notebook, auto, helpers, tmp_path, failing
 ):
     notebook.run(f"import own_helpers\n{failing}\ndef read(_): return compute(), rate()")
     run = auto.map(notebook.read, range(20)).wait(timeout=SOON)
     assert set(run.frames.tasks().state) == {"FAILED"}
     notebook.run("def rate(): return own_helpers.RATE")
-    helpers.RATE = 2
+    helpers.RATE = Unsendable(2)
     (tmp_path / "moved").unlink()
     run.retry()
     until(lambda: run.done or "in the module own_helpers" in str(run.explain()), interval=0.1)

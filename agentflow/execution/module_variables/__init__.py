@@ -1,0 +1,14 @@
+"""Gives calls in other processes the variables of the user's imported modules, as the program has them.
+
+A process imports a module from its file, so it lacks an assignment such as `config.RATE = 10`. Nothing records who has
+assigned a variable. The program therefore offers all that the calls use, and each process takes those that differ from its
+own.
+
+A module's *set-up* is what the calls' own code assigns or fills there: a flag, a model that is loaded on first use, or a
+memo. It belongs to its process.
+
+- `finding` lists the variables that code uses, and those that it writes.
+- `comparing` fingerprints and pickles a value, in the same way in the program and in a process.
+- `offering` takes the values at submission, and `following` applies them in a process.
+- `unsent` warns where workers get no values: at a home, on other machines and on an engine.
+"""

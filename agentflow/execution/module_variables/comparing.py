@@ -1,0 +1,283 @@
+"""Fingerprints the value of a module's variable, and pickles it for another process.
+
+A fingerprint is the digest of a pickle, which is several times as quick as the cache's hash. That pickle leaves out what
+differs between two imports of one file, such as the state of an unseeded generator. Equal values may still have different
+fingerprints, as sets of strings do. A process then takes an equal value, which costs only time.
+
+A value that cannot be sent is known by its *outline*: its type, its size, and its plain settings.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib
+import io
+import pickle
+import sys
+from collections.abc import Callable, Collection, Iterator
+from types import FunctionType, ModuleType, SimpleNamespace
+from typing import Any, Final, NamedTuple
+
+from agentflow._util.system.garbage import gc_paused
+from agentflow.errors import Unpicklable
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.cache.observing.patches import original_of
+from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
+from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.placement.uncopyable import CopyCheck
+from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.introspection.attributes import own_attributes
+from agentflow.introspection.global_generators import given_seed, is_own_generator
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, closure_of
+from agentflow.objects.sizes import is_pandas
+from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.objects.value_files import pickle_value
+from agentflow.serialization.numpy_nan import BufferCallback, dump_all
+from agentflow.serialization.pickling import is_found_by_name, pickler_with, with_class_versions
+from agentflow.serialization.sent_classes import reading_calls
+from agentflow.task_output import captured_output
+
+_CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, ModuleType, type)
+
+_OBJECT_BYTES: Final = 256
+"""An instance of a class takes as long to fingerprint as this many bytes of built-in data do."""
+
+_ARRAY_SHARE: Final = 1 / 8
+"""The share of that time which a byte of an array takes."""
+
+SMALL_BYTES: Final = 1 << 18
+"""Up to this weight, a fingerprint takes a few milliseconds at most."""
+
+COMPARED_BYTES: Final = 1 << 25
+"""Up to this weight, it takes some tenths of a second. That is 32 MiB of built-in data, or 256 MiB of arrays."""
+
+TOO_LARGE: Final = "it is too large"
+
+_OUTLINED_ENTRIES: Final = 256
+
+
+class Fingerprint(NamedTuple):
+    """What a value is compared by."""
+
+    digest: bytes
+    obstacle: str = ""
+    """Why the value cannot be sent, or "". The digest is then that of its outline."""
+    is_complete: bool = True
+    """Whether the digest covers all of the value."""
+    weight_bytes: float = 0.0
+    code: tuple[Any, ...] = ()
+    """The functions, classes and modules in the value."""
+
+
+def fingerprint(value: Any, modules: Collection[str], limit_bytes: float = COMPARED_BYTES) -> Fingerprint:
+    """Return the fingerprint of a value. `modules` are the user's modules that may have its sentinels.
+
+    Examples
+    --------
+    >>> import random, threading
+    >>> fingerprint([random.Random()], ()).digest == fingerprint([random.Random()], ()).digest
+    True
+    >>> fingerprint({"lock": threading.Lock()}, ()).obstacle
+    "cannot pickle '_thread.lock' object"
+    """
+    if value is ABSENT:
+        return Fingerprint(b"absent")
+    if _is_stream(value):  # after `from sys import stdout`, each process has one of another class
+        return Fingerprint(b"stream", "a stream works only in this process", is_complete=False)
+    digest = _Digest(modules, limit_bytes)
+    try:
+        with with_class_versions():
+            return digest.of(value)
+    except Exception as error:  # a class's own `__reduce__` may raise anything
+        obstacle = str(error) or type(error).__name__
+        return Fingerprint(outline(value), obstacle, False, digest.weight_bytes, tuple(digest.code))
+
+
+def _is_stream(value: Any) -> bool:
+    """Return whether a value is an open file, a kernel's output, or our proxy of one."""
+    kind = type(value)
+    is_file = issubclass(kind, io.IOBase) and kind not in (io.StringIO, io.BytesIO)
+    return is_file or kind.__module__ == captured_output.__name__
+
+
+def outline(value: Any) -> bytes:
+    """Return a digest of the little that can be compared of any value.
+
+    Floats and flags are left out, since an object with a lock or a connection often keeps a time or a state in them.
+    """
+    kind = type(value)
+    parts: list[Any] = [kind.__module__, kind.__qualname__]
+    entries: Any = {}
+    if issubclass(kind, CONTAINERS):
+        parts.append(len(value))
+        if issubclass(kind, dict) and len(value) <= _OUTLINED_ENTRIES:
+            entries = dict(value)
+    elif is_pandas(value) or kind.__name__ == "ndarray":
+        parts.append(value.shape)
+    elif kind is SimpleNamespace or is_local(kind.__module__):
+        entries = own_attributes(value)
+    for name, entry in entries.items():
+        if type(name) is str and not name.startswith("_") and (entry is None or type(entry) in (int, str)):
+            parts.append((name, entry))
+    return hashlib.sha256(ascii(parts).encode()).digest()
+
+
+class _Digest:
+    """Takes one fingerprint. It is also the file of its pickler."""
+
+    def __init__(self, modules: Collection[str], limit_bytes: float) -> None:
+        self.weight_bytes = 0.0
+        self.code: list[Any] = []
+        self._limit_bytes = limit_bytes
+        self._hash = hashlib.sha256()
+        self._is_complete = True
+        self._singletons = _Singletons(modules)
+        self._check = CopyCheck(is_strict=True)
+
+    def of(self, value: Any) -> Fingerprint:
+        if type(value) in SCALARS:  # making a pickler takes longer than the rest
+            self.write(pickle.dumps(value))
+        else:
+            pickler = pickler_with(self._reduce, self, self._add_buffer)
+            pickler.fast = _is_flat(value)
+            pickler.dump(value)
+        return Fingerprint(self._hash.digest(), "", self._is_complete, self.weight_bytes, tuple(self.code))
+
+    def write(self, data: Any) -> None:
+        self._spend(len(data))
+        self._hash.update(data)
+
+    def _add_buffer(self, buffer: pickle.PickleBuffer) -> bool:
+        memory = buffer.raw()
+        self._spend(len(memory) * _ARRAY_SHARE)
+        self._hash.update(memory)
+        return False
+
+    def _spend(self, weight_bytes: float) -> None:
+        self.weight_bytes += weight_bytes
+        if self.weight_bytes > self._limit_bytes:
+            raise Unpicklable(TOO_LARGE)
+
+    def _reduce(self, obj: Any, usual: Callable[[Any], Any]) -> Any:
+        if obj is list:  # it comes from `_described`
+            return NotImplemented
+        obj = original_of(obj)  # the cache replaces readers by their hooks
+        if isinstance(obj, _CODE):
+            self.code.append(obj)
+            return _described(*_identity(obj)) if _is_imported_code(obj) else usual(obj)
+        self._spend(_OBJECT_BYTES)
+        if is_own_generator(obj):
+            self._is_complete = False
+            return _described(type(obj).__name__, given_seed(obj))
+        if reference := self._singletons.reduce(obj):
+            return reference
+        if culprit := self._check.culprit_in_object(obj):
+            raise Unpicklable(f"{culprit.rstrip(',')} works only in this process")
+        return usual(obj)
+
+
+def _is_flat(value: Any) -> bool:
+    """Return whether a value is a container of scalars.
+
+    Its pickler needs no memo, which for a long lookup table takes most of the time and as much memory as the table.
+    """
+    if type(value) not in (dict, list, tuple, set, frozenset):
+        return False
+    parts = [value, value.values()] if type(value) is dict else [value]
+    return all(SCALARS.issuperset(map(type, part)) for part in parts)
+
+
+def _described(*parts: Any) -> tuple[Any, ...]:
+    """Return a reduction to a list. Its items are pickled last, so they may refer to the object itself."""
+    return list, (), None, iter(parts)
+
+
+def _is_imported_code(code: Any) -> bool:
+    """Return whether code was made by a module that the other process imports too, as its lambdas are."""
+    if type(code) is not FunctionType:
+        return not is_sent_by_value(code) and not isinstance(code, ModuleType)
+    module = code.__globals__.get("__name__")
+    return (
+        module != "__main__" and getattr(sys.modules.get(str(module)), "__dict__", None) is code.__globals__
+    )
+
+
+def _identity(code: Any) -> Iterator[Any]:
+    yield f"{code.__module__}:{code.__qualname__}"
+    # The closures of one function and the lambdas of one module have the same name.
+    if type(code) is FunctionType and "<" in code.__qualname__ and not is_found_by_name(code):
+        yield f"{code.__code__.co_firstlineno}"
+        yield from closure_of(code).values()
+
+
+class _Singletons:
+    """Recognizes the objects that must not be copied because they are known by their identity.
+
+    These are the sentinels of the user's modules, and what a library exports, such as `os.environ`.
+    """
+
+    def __init__(self, modules: Collection[str]) -> None:
+        self._modules = modules
+        self._by_type: dict[type, dict[int, tuple[str, str]]] = {}
+
+    def reduce(self, obj: Any) -> tuple[Any, ...] | None:
+        kind = type(obj)
+        if kind not in self._by_type:
+            self._by_type[kind] = self._find(kind)
+        found = self._by_type[kind].get(id(obj))
+        return (_exported, found) if found else None
+
+    def _find(self, kind: type) -> dict[int, tuple[str, str]]:
+        home = str(kind.__module__)
+        if kind is object:
+            modules = sorted(self._modules)
+        elif home == "builtins" or is_local(home):
+            return {}
+        else:
+            modules = [home.partition(".")[0], home]
+        return {
+            id(value): (module, name)
+            for module in modules
+            for name, value in getattr(sys.modules.get(module), "__dict__", {}).copy().items()
+            if type(value) is kind
+        }
+
+
+def _exported(module: str, name: str) -> Any:
+    return getattr(importlib.import_module(module), name)
+
+
+class Pickled(NamedTuple):
+    """A value for another process on this machine."""
+
+    data: Blob
+    buffers: list[Blob]
+
+    def load(self) -> Any:
+        """Return a copy of the value."""
+        with gc_paused(), reading_calls():
+            return pickle.loads(read_blob(self.data), buffers=map(read_blob, self.buffers))
+
+
+def store(value: Any, modules: Collection[str], blobs: Blobs) -> tuple[Pickled, list[TemporaryValue]]:
+    """Pickle a value, or raise. Keep the returned files alive while a process may load it."""
+    singletons = _Singletons(modules)
+
+    def reduce(obj: Any, usual: Callable[[Any], Any]) -> Any:
+        is_data = not isinstance(obj, _CODE)
+        return (is_data and singletons.reduce(obj)) or usual(obj)
+
+    def new_pickler(file: io.BytesIO, buffer_callback: BufferCallback | None) -> pickle.Pickler:
+        pickler = pickler_with(reduce, file, buffer_callback)
+        pickler.fast = _is_flat(value)
+        return pickler
+
+    def dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
+        return dump_all(new_pickler, [value], buffer_callback)[0]
+
+    with with_class_versions():
+        data, buffers = pickle_value(value, dumps)
+    stored = [blobs.add(part) for part in (memoryview(data), *buffers)]
+    first, *others = [part if isinstance(part, bytes) else part.path for part in stored]
+    return Pickled(first, others), [part for part in stored if isinstance(part, TemporaryValue)]

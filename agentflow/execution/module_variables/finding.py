@@ -1,0 +1,366 @@
+"""Finds the variables of the user's imported modules that some functions use, and those that they write.
+
+The searches run none of the user's code.
+"""
+
+from __future__ import annotations
+
+import builtins
+import enum
+import importlib
+import inspect
+import sys
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from importlib.machinery import SourceFileLoader
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.processes.importer import SourceLoader
+from agentflow.execution.submission.definitions import code_in, is_users_function, uses_in
+from agentflow.executors.own_modules import module_attribute
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.global_names import assigned_globals, reassigned_attributes
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.parameter_writes import writes_to
+from agentflow.introspection.reach import ABSENT, SCALARS, members_along
+
+FILLABLE: Final = (dict, list, set, deque)
+
+_DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
+
+
+class ModuleVariable(NamedTuple):
+    """A global of an imported module, or an attribute of a class or a function in it.
+
+    Examples
+    --------
+    >>> ModuleVariable("string", ("Template", "delimiter")).read()
+    '$'
+    """
+
+    module: str
+    path: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return ".".join([self.module, *self.path])
+
+    @property
+    def name(self) -> str:
+        """Its name in its owner."""
+        return self.path[-1]
+
+    @property
+    def owner(self) -> Any:
+        """The module, class or function that has it in this process, or `ABSENT`."""
+        owner: Any = sys.modules.get(self.module, ABSENT)
+        for name in self.path[:-1]:
+            owner = _attribute(owner, name)
+        return owner
+
+    def read(self) -> Any:
+        """Return its value in this process, or `ABSENT`."""
+        return _attribute(self.owner, self.name)
+
+    def write(self, value: Any) -> None:
+        """Assign it in this process. `ABSENT` deletes it."""
+        if value is not ABSENT:
+            setattr(self.owner, self.name, value)
+        elif self.read() is not ABSENT:
+            delattr(self.owner, self.name)
+
+
+def _attribute(owner: Any, name: str) -> Any:
+    if type(owner) is FunctionType and name in _DEFAULTS:
+        return getattr(owner, name)
+    has_variables = issubclass(type(owner), ModuleType | type)
+    return vars(owner).get(name, ABSENT) if has_variables else ABSENT
+
+
+def is_imported(module: str) -> bool:
+    """Return whether another process gets the same bytecode from the file of one of the user's modules.
+
+    Hooks such as pytest's rewrite it.
+    """
+    if module in ("__main__", "__mp_main__"):
+        return False
+    loader = module_attribute(sys.modules.get(module), "__loader__")
+    return type(loader) in (SourceFileLoader, SourceLoader) and is_local(module)
+
+
+def import_module(module: str) -> bool:
+    """Import a module in a worker, and return whether that has worked."""
+    try:
+        importlib.import_module(module)
+    except Exception:  # a call that does need it gets the same error, with its own traceback
+        return False
+    return True
+
+
+def module_of(fn: FunctionType) -> str:
+    """Return the name of the imported module whose globals a function uses, or "" if it has others."""
+    name = fn.__globals__.get("__name__")
+    is_in_module = (
+        isinstance(name, str) and getattr(sys.modules.get(name), "__dict__", None) is fn.__globals__
+    )
+    return str(name) if is_in_module and is_imported(str(name)) else ""
+
+
+def is_blank(value: Any) -> bool:
+    """Return whether a variable with this value has yet to be set up.
+
+    Examples
+    --------
+    >>> list(map(is_blank, [None, False, {}, {"weight": 3}, object()]))
+    [True, True, True, False, False]
+    """
+    if value is ABSENT:
+        return True
+    is_built_in = type(value) in SCALARS or issubclass(type(value), FILLABLE)
+    return is_built_in and not value
+
+
+# --- What code uses ---------------------------------------------------------------------------------------------
+
+
+class CodeSearch:
+    """The code that some calls reach, which grows as code is found in the values of variables.
+
+    Attributes
+    ----------
+    written : dict
+        The variables that the code writes.
+    modules : set of str
+        The modules of the variables so far.
+    """
+
+    def __init__(self, roots: Iterable[Any]) -> None:
+        self.written: dict[ModuleVariable, Written] = {}
+        self.modules: set[str] = set()
+        self._code: dict[int, Any] = {}
+        self._names: set[str] = set()
+        self._variables: set[ModuleVariable] = set()
+        self._is_complete = False
+        self.add(roots)
+
+    @property
+    def code(self) -> Collection[Any]:
+        """The functions, classes and modules."""
+        return self._code.values()
+
+    def add(self, roots: Iterable[Any]) -> None:
+        """Add what some code reaches."""
+        new = [each for each in roots if id(each) not in self._code]
+        for each in code_in(new):
+            kind = type(each)
+            is_code = is_users_function(each) or kind in (MEMOIZED, ModuleType) or issubclass(kind, type)
+            if is_code and id(each) not in self._code:
+                self._code[id(each)] = each
+                self._is_complete = False
+                if is_users_function(each):
+                    self._add_function(each)
+
+    def _add_function(self, fn: FunctionType) -> None:
+        analysis = reading_of(fn.__code__)
+        self._names.update(analysis.names, analysis.strings)
+        for variable, written in variables_written([fn]).items():
+            known = self.written.setdefault(variable, Written([], []))
+            known.assigners.extend(written.assigners)
+            known.fillers.extend(written.fillers)
+
+    def new_variables(self) -> list[ModuleVariable]:
+        """Return the variables that the code uses, except those that an earlier call has returned."""
+        if self._is_complete:
+            return []
+        self._is_complete = True
+        # A process must know its own value of a variable before a call assigns it.
+        used = dict.fromkeys([*_variables_used(self.code, self._names), *self.written])
+        new = [variable for variable in used if variable not in self._variables]
+        self._variables.update(new)
+        self.modules.update(variable.module for variable in new)
+        return new
+
+
+def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
+    """Return the variables that some code uses, without searching their values for further code."""
+    return set(CodeSearch(code).new_variables())
+
+
+def _variables_used(code: Collection[Any], names: Collection[str]) -> Iterator[ModuleVariable]:
+    """Yield the variables that some functions, classes and modules lead to, perhaps several times.
+
+    `names` are all the names in the code that can reach these. They select the attributes of classes and modules.
+    """
+    for each in code:
+        if type(each) is ModuleType:
+            yield from (variable for variable in _whole_module(each, names) if variable.name in names)
+        elif issubclass(type(each), type):
+            yield from _class_attributes(each, names)
+        elif is_users_function(each):
+            yield from _defaults(each)
+            for _, use, value in uses_in([each]):
+                yield from _variables_of_use(each, use, value, names)
+
+
+def _variables_of_use(
+    fn: FunctionType, use: Use, value: Any, names: Collection[str]
+) -> Iterator[ModuleVariable]:
+    if use.path is None:  # an import statement; what it binds has uses of its own
+        return
+    is_built_in = use.name not in fn.__globals__ and hasattr(builtins, use.name)
+    if use.scope == "global" and not is_built_in and _is_ordinary(use.name) and (module := module_of(fn)):
+        yield ModuleVariable(module, (use.name,))
+    members = members_along(value, use.path)
+    for (owner, _), name in zip(members, use.path, strict=False):
+        if is_imported(owner.__name__) and _is_ordinary(name):
+            yield ModuleVariable(owner.__name__, (name,))
+    last = members[-1][1] if members else value
+    if type(last) is ModuleType:  # as in `getattr(config, name)`
+        yield from _whole_module(last, names)
+
+
+def _whole_module(module: ModuleType, names: Collection[str]) -> Iterator[ModuleVariable]:
+    """Yield all data of a module, and the functions and classes that are named."""
+    if is_imported(module.__name__):
+        for name, value in vars(module).copy().items():
+            is_code = type(value) in (FunctionType, MEMOIZED, ModuleType) or issubclass(type(value), type)
+            if _is_ordinary(name) and (name in names or not is_code):
+                yield ModuleVariable(module.__name__, (name,))
+
+
+def _class_attributes(cls: type, names: Collection[str]) -> Iterator[ModuleVariable]:
+    if issubclass(cls, enum.Enum) or (variable := variable_of(cls)) is None:
+        return
+    for name, value in vars(cls).copy().items():
+        is_descriptor = hasattr(type(value), "__get__") and type(value) is not FunctionType
+        if name in names and _is_ordinary(name) and not is_descriptor:
+            yield ModuleVariable(variable.module, (*variable.path, name))
+
+
+def _defaults(fn: FunctionType) -> Iterator[ModuleVariable]:
+    """Yield the defaults that can be edited, as after `def price(x, settings=SETTINGS)`."""
+    groups = fn.__defaults__ or (), (fn.__kwdefaults__ or {}).values()
+    for name, defaults in zip(_DEFAULTS, groups, strict=True):
+        if not SCALARS.issuperset(map(type, defaults)) and (variable := variable_of(fn)):
+            yield ModuleVariable(variable.module, (*variable.path, name))
+
+
+def variable_of(code: Any) -> ModuleVariable | None:
+    """Return the variable under which an imported module has defined a function or a class, if it still has it."""
+    module, qualname = getattr(code, "__module__", None), getattr(code, "__qualname__", "")
+    if not (isinstance(module, str) and is_imported(module)):
+        return None
+    variable = ModuleVariable(module, tuple(qualname.split(".")))
+    return variable if variable.read() is code else None
+
+
+def _is_ordinary(name: str) -> bool:
+    """Return False for the names that Python sets, such as `__file__`."""
+    return not (name.startswith("__") and name.endswith("__"))
+
+
+# --- What code writes -------------------------------------------------------------------------------------------
+
+
+class Written(NamedTuple):
+    """The functions that assign a variable, and those that fill it."""
+
+    assigners: list[FunctionType]
+    fillers: list[FunctionType]
+
+    @property
+    def writers(self) -> list[FunctionType]:
+        """Both kinds."""
+        return [*self.assigners, *self.fillers]
+
+
+def variables_written(functions: Iterable[FunctionType]) -> dict[ModuleVariable, Written]:
+    """Return the variables that some of the user's functions write."""
+    found: dict[ModuleVariable, Written] = {}
+    for fn in functions:
+        for variable in _assigned_by(fn):
+            found.setdefault(variable, Written([], [])).assigners.append(fn)
+        for variable in _filled_by(fn):
+            found.setdefault(variable, Written([], [])).fillers.append(fn)
+    return found
+
+
+def _assigned_by(fn: FunctionType) -> set[ModuleVariable]:
+    found = set()
+    if (names := assigned_globals(fn.__code__)) and (module := module_of(fn)):
+        found = {ModuleVariable(module, (name,)) for name in names}
+    # Only a function that tests an attribute first can be setting it up.
+    if attributes := reassigned_attributes(fn.__code__):
+        for owner in _owners_in(fn):
+            found |= {ModuleVariable(owner.module, (*owner.path, name)) for name in attributes}
+    return found
+
+
+def _filled_by(fn: FunctionType) -> set[ModuleVariable]:
+    names = reading_of(fn.__code__).names
+    used = set(_variables_used([fn], names))
+    for owner in _owners_in(fn, is_assigned_to=False):
+        used |= {ModuleVariable(owner.module, (*owner.path, name)) for name in names}
+    containers = [variable for variable in used if issubclass(type(variable.read()), FILLABLE)]
+    return {variable for variable in containers if writes_to(fn.__code__, variable.name)}
+
+
+def _owners_in(fn: FunctionType, *, is_assigned_to: bool = True) -> Iterator[ModuleVariable]:
+    """Yield the modules and classes whose attributes a function may use. A module has an empty path.
+
+    For `state.model = load()`, the use of `state` has no attribute after it.
+    """
+    if fn.__code__.co_varnames[:1] == ("cls",) and (module := module_of(fn)):
+        yield ModuleVariable(module, tuple(fn.__qualname__.split(".")[:-1]))
+    for _, use, value in uses_in([fn]):
+        path = use.path or ()
+        members = members_along(value, path)
+        if use.path is None or (is_assigned_to and len(members) < len(path)):
+            continue
+        owner = members[-1][1] if members else value
+        if type(owner) is ModuleType and is_imported(owner.__name__):
+            yield ModuleVariable(owner.__name__, ())
+        elif issubclass(type(owner), type) and (variable := variable_of(owner)):
+            yield variable
+
+
+def setters_of(variable: ModuleVariable, written: Written) -> list[FunctionType]:
+    """Return the functions by which the program may have chosen the value of a variable that the calls also write.
+
+    Such a variable has a default that is applied on first use::
+
+        def load(path):           # a setter: the program can call it with another path
+            global _settings
+            _settings = read(path)
+
+        def get(key):
+            if _settings is None:
+                load("default.json")
+            return _settings[key]
+    """
+    functions = _functions_of(vars(sys.modules[variable.module]))
+    return [fn for fn in functions if _is_setter(fn, variable, written)]
+
+
+def _functions_of(namespace: Mapping[str, Any]) -> list[FunctionType]:
+    functions = [value for value in list(namespace.values()) if type(value) is FunctionType]
+    return [fn for fn in functions if fn.__globals__ is namespace]
+
+
+def _is_setter(fn: FunctionType, variable: ModuleVariable, written: Written) -> bool:
+    """Return whether a function with parameters writes a global, and either only writes it or is not the calls' own."""
+    code = fn.__code__
+    analysis = reading_of(code)
+    if variable.name not in analysis.names or not has_parameters(code):
+        return False
+    if fn not in written.writers:
+        return variable.name in assigned_globals(code) or bool(writes_to(code, variable.name))
+    uses = [use for use in analysis.uses if use.scope == "global" and use.name == variable.name]
+    return all(use.path in (("update",), ("clear",)) for use in uses)
+
+
+def has_parameters(code: CodeType) -> bool:
+    """Return whether a function takes any argument."""
+    takes_any = code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+    return bool(code.co_argcount or code.co_kwonlyargcount or takes_any)

@@ -1,0 +1,238 @@
+"""Takes the values of the module variables that a function uses, when it is submitted.
+
+A value is pickled only when its fingerprint has changed since the cluster's previous submission.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import hashlib
+import math
+import os
+import pickle
+import sys
+import threading
+import time
+import weakref
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, Final
+
+from agentflow.execution.module_variables.comparing import (
+    COMPARED_BYTES,
+    SMALL_BYTES,
+    TOO_LARGE,
+    Fingerprint,
+    Pickled,
+    fingerprint,
+    outline,
+    store,
+)
+from agentflow.execution.module_variables.finding import (
+    CodeSearch,
+    ModuleVariable,
+    Written,
+    setters_of,
+    variable_of,
+    variables_reached,
+    variables_written,
+)
+from agentflow.execution.module_variables.following import ModuleValues, Offer, SetUp
+from agentflow.execution.placement.blobs import Blobs
+from agentflow.executors.own_modules import OwnModules, module_attribute
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import ABSENT
+from agentflow.objects.temporary_values import TemporaryValue
+
+TRUSTED_AFTER: Final = 3
+"""A large value that was equal in this many comparisons, and never changed, is not compared for each of a series of runs."""
+
+TIME_SHARE: Final = 0.05
+"""The share of the time that its comparisons then take."""
+
+
+@dataclasses.dataclass(eq=False)
+class _Known:
+    """A variable at the latest submission that used it. It keeps no data of the program alive."""
+
+    spec: object
+    """That of its module, which a reload replaces."""
+    value_id: int
+    outline: bytes
+    fingerprint: Fingerprint
+    replacements: int = 0
+    """How often it has got another object, where the fingerprint may not show that."""
+    equal_comparisons: float = 0
+    compare_at: float = 0.0
+    pickled: Pickled | None = None
+    files: Sequence[TemporaryValue] = ()
+    obstacle: str = ""
+    latest_run: weakref.ref[Offered] | None = None
+
+
+@dataclasses.dataclass(eq=False)
+class Offered:
+    """The values for one function's calls, and the files that must exist while a process may read them."""
+
+    values: ModuleValues
+    files: list[TemporaryValue]
+
+
+class ModuleOffers:
+    """Takes the values for the submissions of one cluster. Any thread may use it; `_lock` guards its fields."""
+
+    def __init__(self, blobs: Blobs) -> None:
+        self._blobs = blobs
+        self._lock = threading.RLock()
+        self._own = OwnModules()
+        self._known: dict[ModuleVariable, _Known] = {}
+        self._classes: weakref.WeakSet[type] = weakref.WeakSet()
+        """The imported classes of earlier submissions. A call that takes a result may get an instance of one."""
+
+    def take(
+        self, code: Iterable[Any], initializer: Any, *, takes_results: bool, is_single: bool
+    ) -> Offered | None:
+        """Return the values that some functions, classes and modules use, or None if there are none.
+
+        Parameters
+        ----------
+        code : iterable
+            What the calls' functions and arguments contain.
+        initializer : callable or None
+            That of the cluster.
+        takes_results, is_single : bool
+            Whether the calls get the results of others, and whether there is only one call.
+        """
+        with self._lock:
+            if not self._own.files():
+                return None
+            search = CodeSearch([*code, initializer, *(self._classes if takes_results else ())])
+            known: dict[ModuleVariable, _Known] = {}
+            while new := search.new_variables():
+                for variable in new:
+                    known[variable] = self._examine(variable, search, is_single=is_single)
+                search.add(part for variable in new for part in known[variable].fingerprint.code)
+            self._classes.update(each for each in search.code if isinstance(each, type) and variable_of(each))
+            if not known:
+                return None
+            return self._offer(known, search, of_initializer=variables_reached([initializer]))
+
+    def _examine(self, variable: ModuleVariable, search: CodeSearch, *, is_single: bool) -> _Known:
+        """Bring the record of a variable up to date."""
+        value = variable.read()
+        spec = module_attribute(sys.modules.get(variable.module), "__spec__")
+        old = self._known.get(variable)
+        if old is not None and old.spec is not spec:
+            old = None
+        written = search.written.get(variable)
+        is_set_up = written is not None and not setters_of(variable, written)
+        if old is not None and _needs_no_comparison(old, value, is_single=is_single, is_set_up=is_set_up):
+            return old
+
+        began = time.monotonic()
+        # A model or a memo is hardly ever sent, so little time is spent on it.
+        found = fingerprint(value, search.modules, SMALL_BYTES if is_set_up else COMPARED_BYTES)
+        new = _Known(spec, id(value), outline(value), found, obstacle=found.obstacle)
+        new.compare_at = began + (time.monotonic() - began) / TIME_SHARE
+        if old is not None:
+            is_replaced = old.value_id != new.value_id and not found.is_complete
+            new.replacements = old.replacements + is_replaced
+            if found.digest == old.fingerprint.digest and not is_replaced:
+                new.equal_comparisons = old.equal_comparisons + 1
+                new.pickled, new.files = old.pickled, old.files
+            else:
+                new.equal_comparisons = -math.inf
+                # Only now is it known that a process lacks the value, which is then worth any time.
+                if found.obstacle == TOO_LARGE and not is_set_up:
+                    new.obstacle = ""
+        if new.pickled is None and not new.obstacle and value is not ABSENT:
+            try:
+                new.pickled, new.files = store(value, search.modules, self._blobs)
+            except Exception as error:  # a class's own `__reduce__` may raise anything
+                new.obstacle = str(error) or type(error).__name__
+        self._known[variable] = new
+        return new
+
+    def _offer(
+        self,
+        known: dict[ModuleVariable, _Known],
+        search: CodeSearch,
+        of_initializer: Collection[ModuleVariable],
+    ) -> Offered:
+        set_up = {
+            variable: SetUp.ASSIGNED if written.assigners else SetUp.FILLED
+            for variable, written in search.written.items()
+            if variable in known and not _is_setting(variable, written, known)
+        }
+
+        def inputs_of(code: Iterable[Any]) -> bytes:
+            """Return a digest of the values from which some code may compute a part of the set-up."""
+            inputs = [
+                each for each in variables_reached(code) if each in known and each not in search.written
+            ]
+            versions = [(each, known[each].fingerprint.digest, known[each].replacements) for each in inputs]
+            return hashlib.sha256(repr(sorted(versions)).encode()).digest()
+
+        offers = []
+        for variable, record in known.items():
+            offer = Offer(
+                variable=variable,
+                digest=record.fingerprint.digest,
+                replacements=record.replacements,
+                pickled=record.pickled,
+                obstacle="" if record.pickled else record.obstacle,
+                set_up=set_up.get(variable, SetUp.NONE),
+                is_of_initializer=variable in of_initializer,
+            )
+            offers.append(offer)
+        derived = {
+            variable: written.writers for variable, written in search.written.items() if variable in known
+        }
+        for helper in search.code:
+            if type(helper) is MEMOIZED and (name := variable_of(helper)):
+                derived[name] = [helper]
+        # An initializer does not run again, so what it has set up must stay.
+        inputs = {each: inputs_of(code) for each, code in derived.items() if each not in of_initializer}
+
+        files = [file for record in known.values() for file in record.files]
+        blob = self._blobs.add(memoryview(pickle.dumps((offers, inputs))))
+        if isinstance(blob, TemporaryValue):
+            files.append(blob)
+        token = os.urandom(12)
+        offered = Offered(
+            ModuleValues(token, os.getpid(), blob if isinstance(blob, bytes) else blob.path), files
+        )
+        for record in known.values():
+            record.latest_run = weakref.ref(offered)
+        return offered
+
+    def close(self) -> None:
+        """Delete the files of the values."""
+        with self._lock:
+            self._known.clear()
+
+
+def _is_setting(variable: ModuleVariable, written: Written, known: Mapping[ModuleVariable, _Known]) -> bool:
+    """Return whether the program may have chosen the value of a variable that the calls' own code writes too."""
+    if type(variable.read()) in (int, float, str) and not variable.name.startswith("_"):
+        return True
+    for setter in setters_of(variable, written):
+        # A process that has one of them does not call the setter, so it must get all. A flag alone guards something else.
+        together = [each for each in variables_written([setter]) if each in known]
+        has_data = any(type(each.read()) is not bool for each in together)
+        if variable in together and has_data and all(known[each].pickled for each in together):
+            return True
+    return False
+
+
+def _needs_no_comparison(known: _Known, value: Any, *, is_single: bool, is_set_up: bool) -> bool:
+    """Return whether a large value may be taken for unchanged, because a fingerprint would cost too much."""
+    found = known.fingerprint
+    if found.weight_bytes <= SMALL_BYTES or id(value) != known.value_id or outline(value) != known.outline:
+        return False
+    if found.obstacle == TOO_LARGE:
+        # The fingerprint would be the outline again, unless it had a lower limit.
+        return is_set_up or found.weight_bytes > COMPARED_BYTES
+    # The runs of a stream overlap, and those of a loop of submissions have one call each.
+    is_in_series = is_single or (known.latest_run is not None and known.latest_run() is not None)
+    is_trusted = known.equal_comparisons >= TRUSTED_AFTER
+    return is_in_series and is_trusted and time.monotonic() < known.compare_at

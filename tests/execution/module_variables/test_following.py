@@ -1,0 +1,353 @@
+"""Calls in processes see the variables of the user's modules as a loop does."""
+
+import random
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+import pytest
+from polling import SOON
+
+import agentflow as af
+from agentflow.execution.module_variables import comparing, offering
+
+LOAD = "def load(rate):\n global RATE\n RATE = rate\n"
+CLASS = "class Settings:\n rate = 2\n def get(self): return self.rate\n"
+
+# The module, the expression that the function returns, and the statement that gives it `value`.
+CHANGES = {
+    "assigned": ("RATE = 2", "config.RATE", "config.RATE = value"),
+    "by a function": ("RATE = 2\n" + LOAD, "config.RATE", "config.load(value)"),
+    "unset at first": (LOAD, "config.RATE", "config.load(value)"),
+    "private": ("_rate = None\ndef get(): return _rate", "config.get()", "config._rate = value"),
+    "an entry": ("S = {'a': {'rate': 2}}", "config.S['a']['rate']", "config.S['a']['rate'] = value"),
+    "an appended item": ("S = []", "sum(config.S)", "config.S.append(value)"),
+    "an attribute": (CLASS + "S = Settings()", "config.S.get()", "config.S.rate = value"),
+    "of a class": (CLASS, "config.Settings().get()", "config.Settings.rate = value"),
+    "a method": (CLASS, "config.Settings().get()", "config.Settings.get = lambda self: value"),
+    "a function": ("def get(): return 2", "config.get()", "config.get = lambda: value"),
+    "a default": ("S = [2]\ndef get(s=S): return s[0]", "config.get()", "config.S[0] = value"),
+    "a closure": (
+        "def make(n): return lambda: n\nget = make(2)",
+        "config.get()",
+        "config.get = config.make(value)",
+    ),
+    "by name": ("RATE = 2", "getattr(config, 'RA' + 'te'.upper())", "vars(config).update(RATE=value)"),
+    "behind a table": ("RATE = 2\nT = {'a': lambda: RATE}", "config.T['a']()", "config.RATE = value"),
+    "behind an object": (
+        "RATE = 2\nclass A:\n def get(self): return RATE\nT = [A()]",
+        "config.T[0].get()",
+        "config.RATE = value",
+    ),
+    "one cell of an array": (
+        "import numpy\nA = numpy.zeros(200_000)",
+        "config.A[123_456]",
+        "config.A[123_456] = value",
+    ),
+    "beside a sentinel": (
+        "NONE = object()\nS = {'limit': NONE, 'rate': 2}",
+        "config.S['limit'] is config.NONE, config.S['rate']",
+        "config.S['rate'] = value",
+    ),
+    "a default that is applied on first use": (
+        "_s = None\ndef load(s):\n global _s\n _s = s\ndef get():\n if _s is None: load([2])\n return _s",
+        "config.get()",
+        "config.load([value])",
+    ),
+    "a public number with such a default": (
+        "RATE = None\ndef get():\n global RATE\n if RATE is None: RATE = 2\n return RATE",
+        "config.get()",
+        "config.RATE = value",
+    ),
+    "with its flag": (
+        "_s, _done = {}, False\ndef load(n):\n global _done\n _s.update(n=n)\n _done = True\n"
+        "def get():\n if not _done: load(2)\n return _s['n']",
+        "config.get()",
+        "config.load(value)",
+    ),
+    "settings that the calls write too": (
+        "_s = {'rate': 2}\ndef get():\n _s['last'] = 1\n return _s['rate']",
+        "config.get()",
+        "config._s['rate'] = value",
+    ),
+    "behind a memoized function": (
+        "import functools\nRATE = 2\n@functools.cache\ndef get(): return RATE",
+        "config.get()",
+        "config.RATE = value; config.get.cache_clear()",
+    ),
+    "behind a model": (
+        "RATE, _model = 2, None\ndef get():\n global _model\n if _model is None: _model = [RATE]\n return _model",
+        "config.get()",
+        "config.RATE, config._model = value, None",
+    ),
+    "behind a loader": (
+        "import agentflow\nRATE = 2\n@agentflow.once_per_process\ndef get(): return RATE",
+        "config.get()",
+        "config.RATE = value",
+    ),
+}
+
+
+@pytest.mark.parametrize("function", ["helpers.use", "use"])
+@pytest.mark.parametrize(("module", "expression", "statement"), CHANGES.values(), ids=CHANGES)
+def test_each_change_of_the_program_arrives(project, cluster, module, expression, statement, function):
+    use = f"def use(_): return {expression}"
+    project.write(config=module, helpers=f"import config\n{use}").run(use)
+    for value in (10, 20, 2):
+        project.run(f"value = {value}\n{statement}")
+        assert project.map(cluster, function) == ([project.get(function)(0)] * 3, [])
+
+
+def test_a_name_that_was_imported_from_the_module_follows_as_in_a_loop(project, cluster):
+    project.write(
+        config="RATE, S = 2, [2]", helpers="from config import RATE, S\ndef use(_): return RATE, S[0]"
+    )
+    project.run("config.RATE = config.S[0] = 10")
+    assert project.map(cluster, "helpers.use", [0]) == ([(2, 10)], [])
+
+
+def test_a_module_arrives_as_an_argument_and_through_an_import_in_the_function(project, cluster):
+    project.write(config="RATE = 2", helpers="def use(_):\n from config import RATE\n return RATE")
+    project.run("config.RATE = 10")
+    assert project.map(cluster, "helpers.use", [0]) == ([10], [])
+    project.run("config.RATE = 20")
+    assert project.map(cluster, "lambda module: module.RATE", [project.get("config")]) == ([20], [])
+
+
+def test_a_method_of_an_earlier_result_sees_the_change(project, cluster):
+    project.write(config="RATE = 2\nclass A:\n def get(self): return RATE")
+    made = cluster.submit(project.get("config.A")).wait(SOON)
+    project.run("config.RATE = 10")
+    assert cluster.submit(project.get("lambda a: a.get()"), made).result(timeout=SOON) == 10
+
+
+def test_a_deleted_variable_and_a_restored_function_follow(project, cluster):
+    project.write(config="RATE = 2\ndef get(): return 'real'")
+    project.run(
+        "def use(_):\n try: return config.RATE, config.get()\n except AttributeError: return config.get()"
+    )
+    project.run("real, config.get = config.get, lambda: 'fake'\ndel config.RATE")
+    assert project.map(cluster, "use", [0]) == (["fake"], [])
+    project.run("config.get, config.RATE = real, 2")
+    assert project.map(cluster, "use", [0]) == ([(2, "real")], [])
+
+
+def test_runs_that_wait_together_each_have_the_values_of_their_submission(project, cluster):
+    project.write(config="RATE = 0\ndef use(_): return RATE")
+    runs = []
+    for rate in range(8):
+        project.run(f"config.RATE = {rate}")
+        runs.append(cluster.map(project.get("config.use"), range(50)))
+    assert [set(run.result(timeout=SOON)) for run in runs] == [{rate} for rate in range(8)]
+
+
+def test_a_retry_has_the_corrected_value(project, cluster):
+    project.write(config="RATE = 0\ndef use(n): return n / RATE")
+    run = cluster.map(project.get("config.use"), [2, 4]).wait(SOON)
+    project.run("config.RATE = 2")
+    assert run.retry().result(timeout=SOON) == [1, 2]
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_any_order_of_changes_and_maps_gives_the_answers_of_a_loop(project, cluster, seed):
+    rng = random.Random(seed)
+    project.write(
+        config=f"RATE, S = 2, {{'a': 1}}\n{CLASS}{LOAD}def first(_): return RATE, S\n",
+        helpers="import config\nfrom config import S\ndef second(_): return S, config.Settings.rate, config.RATE",
+    )
+    statements = [
+        "config.load({})",
+        "config.S['a'] = {}",
+        "config.S = {{'a': {}}}",
+        "config.Settings.rate = {}",
+    ]
+    for _ in range(25):
+        for statement in rng.sample(statements, rng.randrange(3)):
+            project.run(statement.format(rng.randrange(1, 4)))
+        function = rng.choice(["config.first", "helpers.second"])
+        assert project.map(cluster, function, [0]) == ([project.get(function)(0)], [])
+
+
+# --- What is not sent -------------------------------------------------------------------------------------------
+
+SET_UPS = {
+    "a flag": "import threading\n_done, outside = False, threading.main_thread\ndef get():\n global _done\n"
+    " if not _done: outside().pid, _done = os.getpid(), True\n return outside().pid",
+    "a private model": "_model = None\ndef get():\n global _model\n if _model is None: _model = [os.getpid()]\n"
+    " return _model[0]",
+    "a public model": "model = None\ndef get():\n global model\n if model is None: model = [os.getpid()]\n"
+    " return model[0]",
+    "an unset model": "def get():\n global model\n try: model\n except NameError: model = [os.getpid()]\n"
+    " return model[0]",
+    "a connection": "import threading\n_it = None\ndef connect(url):\n global _it\n _it = os.getpid(), threading.Lock()\n"
+    "def get():\n if _it is None: connect('db')\n return _it[0]",
+    "a memo": "_memo = {}\ndef get(): return _memo.setdefault('pid', os.getpid())",
+    "an attribute of a class": "class A:\n _it = None\n @classmethod\n def get(cls):\n"
+    "  if cls._it is None: cls._it = [os.getpid()]\n  return cls._it[0]\nget = A.get",
+    "the process's id": "PID = os.getpid()\ndef get(): return PID",
+    "a file named after it": "NAME = f'out-{os.getpid()}.txt'\ndef get(): return int(NAME[4:-4])",
+}
+
+
+@pytest.mark.parametrize("source", SET_UPS.values(), ids=SET_UPS)
+def test_a_process_sets_itself_up_although_the_program_has_made_a_trial_call(project, cluster, source):
+    project.write(config=f"import os\n{source}\ndef use(_): return get() == os.getpid()")
+    assert project.get("config.use(0)")
+    for _ in range(2):
+        assert project.map(cluster, "config.use") == ([True] * 3, [])
+
+
+def test_a_model_is_loaded_again_only_for_a_change_of_what_it_is_made_from(project, cluster):
+    source = """
+        import uuid
+        RATE, PATH, _model = 1, "a", None
+        def model():
+            global _model
+            if _model is None:
+                _model = PATH, uuid.uuid4()
+            return _model
+        def use(_): return RATE, *model()
+    """
+    project.write(config=source)
+    [(_, _, first)], _ = project.map(cluster, "config.use", [0])
+    project.run("config.RATE = 2")
+    assert project.map(cluster, "config.use", [0]) == ([(2, "a", first)], [])
+
+
+def test_what_a_call_assigns_stays_until_the_program_changes_that_variable(project, cluster):
+    project.write(config=f"RATE, FEE = 2, 0\n{LOAD}def use(_): return RATE, FEE")
+    project.map(cluster, "config.load", [5])
+    project.run("config.FEE = 1")
+    assert project.map(cluster, "config.use", [0]) == ([(5, 1)], [])
+    project.run("config.RATE = 3")
+    assert project.map(cluster, "config.use", [0]) == ([(3, 1)], [])
+
+
+UNTOUCHED = {
+    "a connection": "import sqlite3\nthing = sqlite3.connect(':memory:')",
+    "a limiter": "import threading, time\nclass A:\n def __init__(self): self.lock, self.at = threading.Lock(), time.time()\n"
+    "thing = A()",
+    "a generator": "import random\nthing = random.Random()",
+    "NumPy's generator": "import numpy\nthing = {'rng': numpy.random.default_rng()}",
+    "the environment": "from os import environ as thing",
+    "a stream": "from sys import stdout as thing",
+    "a logger": "import logging\nthing = logging.getLogger(__name__)",
+    "a table of lambdas": "thing = {'a': lambda: thing}",
+    "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nthing = os.path.join(holder.name, 'a')",
+    "a large array": "import numpy\nthing = numpy.arange(100_000)",
+}
+
+
+@pytest.mark.parametrize("source", UNTOUCHED.values(), ids=UNTOUCHED)
+def test_a_process_keeps_its_own_value_of_what_the_program_has_not_touched(project, cluster, source):
+    own = "import sys\nsys.modules[__name__ + '.own'] = thing\n"
+    use = "def use(_): return thing is sys.modules.pop(__name__ + '.own')"
+    project.write(config=f"{source}\n{own}{use}")
+    assert project.map(cluster, "config.use", [0]) == ([True], [])
+    assert project.get("config.use(0)")
+    project.run("getattr(getattr(config, 'holder', None), 'cleanup', int)()")
+
+
+def test_a_generator_that_the_program_has_seeded_arrives(project, cluster):
+    project.write(config="import numpy\nrng = numpy.random.default_rng()\ndef use(_): return rng.random()")
+    project.run("config.rng = config.numpy.random.default_rng(1)")
+    results, [warning] = project.map(cluster, "config.use", [0])
+    assert results == [project.get("config.use(0)")]
+    assert "draw the same numbers" in warning
+
+
+UNSENDABLE = {
+    "assigned": ("thing = None", "config.thing = threading.Lock()"),
+    "edited": ("import threading\nthing = {'lock': threading.Lock(), 'rate': 2}", "config.thing['rate'] = 3"),
+    "not loadable": (
+        "thing = None",
+        "class A:\n def __reduce__(self): return int, ('x',)\nconfig.thing = A()",
+    ),
+}
+
+
+@pytest.mark.parametrize(("source", "statement"), UNSENDABLE.values(), ids=UNSENDABLE)
+def test_what_cannot_be_sent_gets_one_warning_that_names_it(project, cluster, source, statement):
+    project.write(config=f"{source}\nRATE = 2\ndef use(_): return thing and None or RATE")
+    project.run(f"import threading\n{statement}\nconfig.RATE = 3")
+    results, [warning] = project.map(cluster, "config.use", range(50))
+    assert set(results) == {3}
+    assert warning.startswith("`config.thing` has another value in your program")
+    assert project.map(cluster, "config.use")[1] == []
+
+
+def test_a_connection_that_the_program_has_replaced_is_warned_of(project, cluster):
+    project.write(config="import sqlite3\ndb = sqlite3.connect(':memory:')\ndef use(_): db.cursor()")
+    assert project.map(cluster, "config.use")[1] == []
+    project.run("old, config.db = config.db, config.sqlite3.connect('')")
+    assert "`config.db`" in project.map(cluster, "config.use")[1][0]
+    project.run("old.close(); config.db.close()")
+
+
+@pytest.mark.slow
+def test_a_huge_value_is_sent_once_it_is_known_to_have_changed(project, cluster):
+    project.write(config="import numpy\nA = None\ndef use(_): return A is None or len(A)")
+    rows = int(comparing.COMPARED_BYTES / comparing._ARRAY_SHARE) + 1
+    project.run(f"config.A = config.numpy.zeros({rows}, 'int8')")
+    results, [warning] = project.map(cluster, "config.use", [0])
+    assert (results, "too large" in warning) == ([True], True)
+    project.run(f"config.A = config.numpy.zeros({rows + 1}, 'int8')")
+    assert project.map(cluster, "config.use", [0]) == ([rows + 1], [])
+
+
+def test_a_loop_of_submissions_does_not_compare_a_large_table_each_time_but_a_map_does(
+    project, cluster, monkeypatch
+):
+    project.write(config="T = dict.fromkeys(range(100_000), 0)\ndef use(n): return T[n]")
+    compared = []
+    monkeypatch.setattr(offering, "TIME_SHARE", 1e-6)
+    monkeypatch.setattr(
+        offering,
+        "fingerprint",
+        lambda value, *rest: compared.append(type(value)) or comparing.fingerprint(value, *rest),
+    )
+    for n in range(20):
+        cluster.submit(project.get("config.use"), n).wait(SOON)
+    assert compared.count(dict) == offering.TRUSTED_AFTER + 1
+    project.run("config.T[1] = 5")
+    assert project.map(cluster, "config.use") == ([0, 5, 0], [])
+    for n in range(6):  # it has changed once, so it is always compared
+        project.run(f"config.T[1] = {n // 5}")
+        assert cluster.submit(project.get("config.use"), 1).result(timeout=SOON) == n // 5
+
+
+# --- Other clusters ---------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("initializer", ["lambda: config.load(100)", "set_up"])
+def test_what_an_initializer_assigns_wins_and_the_initializer_sees_the_rest(project, initializer):
+    project.write(config=f"RATE, FEE = 2, 0\n{LOAD}def use(_): return RATE, FEE")
+    project.run("def set_up(): config.RATE = 99 + config.FEE\nconfig.RATE, config.FEE = 10, 1")
+    with af.Cluster(
+        masters=1, executor="processes", max_workers=1, initializer=project.get(initializer)
+    ) as cluster:
+        assert project.map(cluster, "config.use", [0]) == ([(100, 1)], [])
+        project.run("config.RATE, config.FEE = 20, 2")
+        assert project.map(cluster, "config.use", [0]) == ([(100, 2)], [])
+
+
+@pytest.mark.slow
+def test_the_values_reach_the_pool_of_a_call_and_the_users_own_pool(project):
+    project.write(config="RATE = 2\ndef use(_): return RATE").run("config.RATE = 10")
+    with af.Cluster(masters=1) as cluster:
+        assert project.map(cluster, "config.use", executor="processes") == ([10] * 3, [])
+    pool = ProcessPoolExecutor(1, get_context("spawn"))
+    with pool, af.Cluster(masters=1, executor=pool) as cluster:
+        assert project.map(cluster, "config.use") == ([10] * 3, [])
+
+
+def test_results_are_cached_by_the_values_of_their_submission(project, tmp_path):
+    project.write(config="RATE = 2\ndef use(n): return n * RATE")
+    with af.Cluster(masters=1, executor="processes", max_workers=1, cache=tmp_path) as cluster:
+        for hits in (0, 3):
+            runs = []
+            with project.warnings() as texts:
+                for rate in (10, 20, 2):
+                    project.run(f"config.RATE = {rate}")
+                    runs.append(cluster.map(project.get("config.use"), range(3)))
+                assert [run.result(timeout=SOON)[1] for run in runs] == [10, 20, 2]
+            assert ([run.frames.tasks().cached.sum() for run in runs], texts) == ([hits] * 3, [])

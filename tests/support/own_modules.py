@@ -1,0 +1,68 @@
+"""Modules of the user's own, in files that worker processes can import."""
+
+import importlib
+import itertools
+import re
+import sys
+import textwrap
+import warnings
+from contextlib import contextmanager
+
+from polling import SOON
+
+_numbers = itertools.count(1)
+
+
+class Project:
+    """A folder of modules, and a notebook that imports them.
+
+    A module has a new name in each project, so that one cluster can serve many tests. Sources and cells call it `config`
+    or `helpers`.
+    """
+
+    def __init__(self, folder):
+        self.folder = folder
+        self.names = {"__name__": "__main__"}
+        self._suffix = f"_{next(_numbers)}"
+        self._sources = {}
+
+    def write(self, **sources):
+        self._sources |= sources
+        for name, source in sources.items():
+            (self.folder / f"{name}{self._suffix}.py").write_text(self._renamed(source))
+        importlib.invalidate_caches()
+        self.run("import agentflow as af\nimport " + ", ".join(sources))
+        return self
+
+    def run(self, cell):
+        exec(self._renamed(cell), self.names)
+
+    def get(self, expression):
+        return eval(self._renamed(expression), self.names)
+
+    def restarted(self):
+        """Return the project with its modules as they are in their files."""
+        self.forget()
+        self._suffix = f"_{next(_numbers)}"
+        return self.write(**self._sources)
+
+    def forget(self):
+        for name in self._sources:
+            sys.modules.pop(name + self._suffix, None)
+
+    def map(self, cluster, function, items=range(3), **options):
+        """Return the results of a map, and the texts of its warnings."""
+        with self.warnings() as texts:
+            results = cluster.map(self.get(function), items, **options).result(timeout=SOON)
+        return results, texts
+
+    @contextmanager
+    def warnings(self):
+        texts = []
+        with warnings.catch_warnings(record=True) as shown:
+            warnings.simplefilter("always")
+            yield texts
+        texts += [re.sub(rf"(config|helpers){self._suffix}\b", r"\1", str(each.message)) for each in shown]
+
+    def _renamed(self, source):
+        return re.sub(r"\b(config|helpers)\b", rf"\1{self._suffix}", textwrap.dedent(source))
