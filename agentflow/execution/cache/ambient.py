@@ -3,7 +3,8 @@
 These are not pickled with the call. A key describes them as the submitting process has them, but another process has
 its own environment, and imports the modules from their files.
 
-Invariant: a result is stored only if the process that computed it agrees with the submitting one about them.
+Invariant: a result is stored only if the process that computed it agrees with the submitting one about them. What the
+calls set up for themselves need only come from the same inputs; see `set_up`.
 """
 
 from __future__ import annotations
@@ -12,16 +13,15 @@ import math
 import os
 import sys
 from collections.abc import Iterable, Sequence
-from importlib.machinery import SourceFileLoader
 from typing import Any, Final
 
 import msgspec
 
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.processes.importer import SourceLoader
-from agentflow.executors.own_modules import module_attribute
+from agentflow.execution.cache.set_up import SetUpState, replacing
+from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
 from agentflow.task_output.log_records import process_id
 
 ENVIRONMENT: Final = ""
@@ -40,7 +40,7 @@ _agrees: dict[bytes, bool] = {}
 class Ambient(msgspec.Struct, frozen=True, array_like=True):
     """The digest of some variables of a module or of the environment, and the process that took it.
 
-    `token` is random, so that each submission is checked anew.
+    `token` is random, so that each submission is checked anew. The variables of `set_up` are left out of the digest.
     """
 
     module: str
@@ -48,6 +48,7 @@ class Ambient(msgspec.Struct, frozen=True, array_like=True):
     digest: bytes
     process: object
     token: bytes
+    set_up: tuple[SetUpState, ...] = ()
 
 
 class _Hash(CodeHash):
@@ -60,14 +61,14 @@ class _Hash(CodeHash):
         """Add nothing: an edit matters only if it changes the code."""
 
 
-def ambient_of(reads: Iterable[tuple[str, str]]) -> tuple[Ambient, ...]:
+def ambient_of(reads: Iterable[tuple[str, str]], set_up: tuple[SetUpState, ...] = ()) -> tuple[Ambient, ...]:
     """Record the current state of some variables, each given as the names of its module and of itself."""
     by_module: dict[str, list[str]] = {}
     for module, name in reads:
-        if module == ENVIRONMENT or _is_plain_import(module):
+        if module == ENVIRONMENT or is_imported(module):
             by_module.setdefault(module, []).append(name)
     return tuple(
-        Ambient(module, tuple(names), _digest(module, names), process_id(), os.urandom(12))
+        Ambient(module, tuple(names), _digest(module, names, set_up), process_id(), os.urandom(12), set_up)
         for module, names in by_module.items()
     )
 
@@ -78,13 +79,24 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
     Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
     """
     for recorded in ambient:
+        set_up = [state for state in recorded.set_up if state.variable.module == recorded.module]
+        for state in set_up:
+            state.observe_loaders()
+        if recorded.process == process_id():
+            continue
+        for state in set_up:
+            if not state.fits(digest_anywhere):
+                return (
+                    f"`{state.variable}` is set up differently in the process that ran it; load it with "
+                    "@af.once_per_process, which loads again when its inputs change"
+                )
         is_loaded = recorded.module == ENVIRONMENT or recorded.module in sys.modules
-        if recorded.process == process_id() or not is_loaded:
+        if not is_loaded:
             continue
         if (agrees := _agrees.get(recorded.token)) is None:
             if len(_agrees) >= _REMEMBERED:
                 _agrees.clear()
-            digest_here = _digest(recorded.module, recorded.names)
+            digest_here = _digest(recorded.module, recorded.names, recorded.set_up)
             agrees = _agrees.setdefault(recorded.token, digest_here == recorded.digest)
         if agrees:
             continue
@@ -102,22 +114,29 @@ def is_untouched(ambient: Iterable[Ambient], changed: Iterable[str]) -> bool:
     """Return whether the submitting process still has these variables, given the parts that a `CodeWatch` saw change."""
     names = {part.strip("`") for part in changed if part}
     return all(
-        names.isdisjoint(state.names) and _digest(state.module, state.names) == state.digest
+        names.isdisjoint(state.names) and _digest(state.module, state.names, state.set_up) == state.digest
         for state in ambient
     )
 
 
-def _is_plain_import(module: str) -> bool:
-    """Return whether another process gets the same bytecode from a module's file. Hooks such as pytest's rewrite it."""
-    loader = module_attribute(sys.modules.get(module), "__loader__")
-    return module not in ("__main__", "__mp_main__") and type(loader) in (SourceFileLoader, SourceLoader)
-
-
-def _digest(module: str, names: Sequence[str]) -> bytes:
+def _digest(module: str, names: Sequence[str], set_up: Iterable[SetUpState]) -> bytes:
+    hidden = {state.variable: None for state in set_up}
     whole: Any = os.environ if module == ENVIRONMENT else sys.modules[module]
     variables = whole if module == ENVIRONMENT else vars(whole)
+    if EVERYTHING in names:
+        values = whole
+    else:
+        values = [
+            None if ModuleVariable(module, (name,)) in hidden else variables.get(name) for name in names
+        ]
+    return digest_anywhere(values, replacing(hidden)) or os.urandom(16)  # that equals no other
+
+
+def digest_anywhere(value: Any, replaced: Replaced) -> bytes:
+    """Implement `set_up.Digester`, with the same result in each process that has an equal value."""
+    hashed = _Hash(Budget(math.inf))
+    hashed.replaced = replaced
     try:
-        values = whole if EVERYTHING in names else [*map(variables.get, names)]
-        return _Hash(Budget(math.inf)).digest_of(values)
+        return hashed.digest_of(value)
     except Incomparable:
-        return os.urandom(16)  # it equals no other
+        return b""

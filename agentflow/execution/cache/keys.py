@@ -19,7 +19,6 @@ import itertools
 import math
 import os
 import platform
-import threading
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeVar
@@ -34,7 +33,7 @@ from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.survey import CodeWatch, Reach, Survey
+from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
@@ -255,24 +254,6 @@ class RunKeys(msgspec.Struct, dict=True):
         """The former key, the call and its inputs, by the current key. `lookup.key_to_find` adds them."""
         return self._shared("former_keys", {})
 
-    @functools.cached_property
-    def changed_copies(self) -> set[int]:
-        """The code whose calls have changed their copy of a variable, by the `id` of its `reaches`."""
-        return self._shared("changed_copies", set())
-
-    def note_stored_from_copies(self, entries: Iterable[tuple[int, bytes]]) -> None:
-        """Remember written entries of calls that had copies, each as its code and its key. Remove those of changed ones.
-
-        A change may be found many calls after the one that made it, so all of the run's entries for that code are suspect.
-        """
-        stored: dict[int, list[bytes]] = self._shared("_stored_from_copies", {})
-        with self._shared("_stored_lock", threading.Lock()):
-            for code, key in entries:
-                stored.setdefault(code, []).append(key)
-            suspect = [key for code in self.changed_copies.copy() for key in stored.pop(code, ())]
-        if suspect:
-            self.folder.remove(*suspect)
-
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         if not self._watched:
@@ -328,7 +309,7 @@ class Surveyor(Fingerprinter):
     """Takes thorough fingerprints with `Survey`. The thread that made it owns it."""
 
     def __init__(self, folder: CacheFolder) -> None:
-        super().__init__(is_thorough=True, hasher=lambda budget: Survey(budget, folder))
+        super().__init__(is_thorough=True, hasher=lambda budget: KeySurvey(budget, folder))
         self._reaches: dict[int, Reach] = {}
         self._classes: dict[int, type] = {}
 

@@ -24,10 +24,7 @@ from agentflow.objects.base import ObjectStore
 
 
 class Staged(msgspec.Struct, frozen=True, gc=False):
-    """A record, and what is needed to take it back: the `Receipt` that promises it, its function and its watches.
-
-    If its call may have had copies of the program's variables, `copied_code` is the `id` of its `reaches`.
-    """
+    """A record, and what is needed to take it back: the `Receipt` that promises it, its function and its watches."""
 
     record: Record
     attempt: AttemptId
@@ -35,7 +32,6 @@ class Staged(msgspec.Struct, frozen=True, gc=False):
     fn: Any
     watches: list[CodeWatch]
     ended: float
-    copied_code: int | None
 
 
 class PendingEntries:
@@ -91,9 +87,6 @@ class PendingEntries:
                 completed, self._completed = self._completed, []
                 if staged:
                     self._write(self._keys, staged)
-                self._keys.note_stored_from_copies(
-                    (entry.copied_code, key) for key, entry in staged.items() if entry.copied_code is not None
-                )
                 # This comes last, since a watch checks its entries when its last task has completed.
                 self._keys.note_completed(completed)
         return self._warnings

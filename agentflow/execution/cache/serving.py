@@ -24,7 +24,7 @@ from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup
-from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
+from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.file_digests import changed_file
@@ -48,10 +48,9 @@ from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
-from agentflow.execution.cache.unstored import CHANGES_COPY
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
@@ -112,7 +111,6 @@ class _CheckedCode(msgspec.Struct, frozen=True):
 
     fn: Any
     is_chunk: bool
-    may_have_copies: bool
     uncacheable_reason: str
     parts: dict[str, int]
     guards: list[CodeWatch]
@@ -126,7 +124,6 @@ class _Storable(msgspec.Struct, frozen=True, gc=False):
     guards: list[CodeWatch]
     fn: Any = None
     is_built_in: bool = False
-    copied_code: int | None = None
 
 
 class Serving:
@@ -314,9 +311,6 @@ class Serving:
             return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
         reason = code.uncacheable_reason or findings.uncacheable_reason
-        if findings.uncacheable_reason.startswith(CHANGES_COPY):
-            reason = findings.uncacheable_reason  # it has been warned of, and one warning is enough
-            self._keys.changed_copies.add(id(call.reaches))
         if reason := reason or _why_not_value(value, findings, code):
             stale_reason = lookup.pop_stale_reason(self._keys, key)
             return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)
@@ -332,8 +326,7 @@ class Serving:
             facts=findings.facts and _undeclared(findings.facts, files, call),
         )
         fn_to_warn_of = None if value is None else code.fn
-        copied_code = id(call.reaches) if code.may_have_copies else None
-        return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in, copied_code)
+        return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in)
 
     def _examine_items(self, at: int, result: Any) -> Receipt | _Storable:
         call, (_, source) = self._calls[at], self._source(at)
@@ -375,18 +368,22 @@ class Serving:
         """Check the code of a call, for all that share it."""
         call, fn = self._calls[at], self._call_at(at).fn
         placement, watches = self._table.placement_at(self._orders[at].call), call.watches
-        if placement and placement.is_as_submitted and (snapshot := placement.snapshot):
+        if placement and _has_submitted_modules(placement):
+            # The process has compared its modules with the key. It follows the program's environment, though.
+            changes = {watch: watch.change(secs, self._ended) for watch in watches}
+            environment = [ambient for ambient in call.ambient if ambient.module == ENVIRONMENT]
+            if any(changes.values()) and is_untouched(environment, changes.values()):
+                watches = [watch for watch in watches if not changes[watch]]
+        elif placement and placement.is_as_submitted and (snapshot := placement.snapshot):
             # The call has had copies of the program's variables, but not of its modules or its environment.
             changes = {watch: watch.change(secs, self._ended) for watch in watches}
             if any(changes.values()) and is_untouched(call.ambient, changes.values()):
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        may_get_copies = placement is not None and placement.variables is not Variables.SHARED
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            may_have_copies=self._table.is_copy or may_get_copies,
             uncacheable_reason=self._why_not_code(call, watches, secs),
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],
@@ -418,7 +415,7 @@ class Serving:
 
     def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
-        entry, value, guards, fn, is_built_in, copied_code = msgspec.structs.astuple(storable)
+        entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
         keys = self._keys
         written = value if type(value) is Written else None
         token = written.entry.token if written else new_token()
@@ -452,7 +449,7 @@ class Serving:
             return _unstored_receipt(entry, reason, stale_reason)
         attempt = self._attempts[at]
         receipt = Receipt(whole.digest, token, entry.items, stale_reason=stale_reason)
-        self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended, copied_code)
+        self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
             result.load_cached = functools.partial(cached.load, attempt)
@@ -502,6 +499,11 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
         return table.name_at(position)
     # The positions of a join refer to the workflow that its task returned, which has no call for it.
     return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
+
+
+def _has_submitted_modules(placement: FunctionPlacement) -> bool:
+    """Return whether all calls of a function see the variables of imported modules as they were at submission."""
+    return placement.is_as_submitted and placement.offered is not None and placement.asked != "auto"
 
 
 def _unstored_receipt(entry: Entry, reason: str, stale_reason: str) -> Receipt:

@@ -22,10 +22,10 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of
+from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of, digest_anywhere
 from agentflow.execution.cache.file_digests import file_digest
 from agentflow.execution.cache.fingerprints.bindings import Bindings
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
@@ -33,7 +33,9 @@ from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
+from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
 from agentflow.execution.cache.writes import WrittenVariable
+from agentflow.execution.module_variables.finding import ModuleVariable
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
@@ -71,6 +73,7 @@ class Survey(CodeHash):
         self.classes: list[type] = []
         self.folder = folder
         self.began_cpu_secs = time.thread_time()
+        self._earlier_set_up: dict[ModuleVariable, Any] = {}
         self._checksum = 0
         self._has_objects = False
         self._memoized: dict[Any, frozenset[str]] = {}
@@ -87,7 +90,13 @@ class Survey(CodeHash):
     @property
     def written(self) -> list[tuple[str, WrittenVariable | None]]:
         """The variables that the code only writes, by name; None stands for one that every call writes."""
-        return [(name, variable) for name, variable in self._written if name not in self.parts]
+        exempt = {*self.parts, *(f"`{variable.name}`" for variable in self.set_up.initial)}
+        return [(name, variable) for name, variable in self._written if name not in exempt]
+
+    @functools.cached_property
+    def set_up(self) -> SetUp:
+        """What the code sets up in imported modules. Read it after the digest is taken."""
+        return SetUp(self.functions, self._earlier_set_up)
 
     def note_written(self, name: str, read: Callable[[], Any] | None, method: str) -> None:  # noqa: D102
         self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
@@ -163,12 +172,16 @@ class Survey(CodeHash):
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
         needs_watch = digest and type(code) is not File  # `files` shows the change of a file
+        only_written = [name.strip("`") for name, _ in self._written if name not in self.parts]
+        set_up = self.set_up.states(only_written, digest_anywhere) if digest else ()
+        hints = hints_of(self, self.memos)
+        loaders = [name for state in set_up for _, name, _ in state.loaders]
         return Reach(
             parts=self.parts | rest,
             files=tuple(self.files.items()),
             watch=self._watch(code, digest) if needs_watch else None,
-            ambient=ambient_of(self._reads) if digest else (),
-            hints=hints_of(self, self.memos),
+            ambient=ambient_of(self._reads, set_up) if digest else (),
+            hints=msgspec.structs.replace(hints, memos=(*hints.memos, *loaders)),
             written_variable=next((name for name, variable in self.written if variable is None), ""),
         )
 
@@ -181,13 +194,15 @@ class Survey(CodeHash):
         is_separable = inner is not code and type(inner) is types.FunctionType and not self.scopes
         if is_separable and time.thread_time() - self.began_cpu_secs < UNWRAPPED_SECS:
             survey = Survey(Budget(math.inf), self.folder)
+            survey.replaced = self.replaced
+            survey.set_up = self.set_up
             # If another thread has just changed it, only the first digest shows that.
             with suppress(Incomparable):
                 inner_digest = survey.digest_of(inner)
                 if survey.parts.items() <= self.parts.items():
                     survey.memos = self.memos
-                    return CodeWatch(inner, survey, inner_digest)
-        return CodeWatch(code, self, digest)
+                    return CodeWatch(inner, survey, inner_digest, digest)
+        return CodeWatch(code, self, digest, digest)
 
     @functools.cached_property
     def memos(self) -> tuple[Memo, ...]:
@@ -200,6 +215,25 @@ class Survey(CodeHash):
             survey = functools.partial(_inputs_of, helper, ignored, self.folder)
             found.append(memo_of(helper, self.functions, objects, survey))
         return tuple(filter(None, found))
+
+
+class KeySurvey(Survey):
+    """The `Survey` of a piece of code for a key."""
+
+    def digest_of(self, value: Any) -> bytes:  # noqa: D102
+        self._earlier_set_up = earlier_set_up(value, functools.partial(_digest_of, self.folder))
+        self.replaced = replacing(self._earlier_set_up)
+        return super().digest_of(value)
+
+
+def _digest_of(folder: CacheFolder | None, value: Any, replaced: Replaced) -> bytes:
+    """Implement `set_up.Digester` with the digest of a key."""
+    survey = Survey(Budget(math.inf), folder)
+    survey.replaced = replaced
+    try:
+        return survey.digest_of(value)
+    except Incomparable:
+        return b""
 
 
 def _version_part(installed: bytes) -> dict[str, int]:
@@ -296,6 +330,8 @@ class CodeWatch:
         The survey of it.
     digest : bytes
         Its digest.
+    key_digest : bytes
+        The digest in the key, which includes agentflow's wrappers.
 
     Attributes
     ----------
@@ -305,9 +341,11 @@ class CodeWatch:
         The name of a variable outside the key that `change` has found the tasks may have written, or "".
     """
 
-    def __init__(self, code: Any, survey: Survey, digest: bytes) -> None:
+    def __init__(self, code: Any, survey: Survey, digest: bytes, key_digest: bytes) -> None:
         self.code = code
         self._digest = digest
+        self._key_digest = key_digest
+        self._set_up = survey.set_up
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
         self.is_frozen = survey.is_frozen
         self._written, self._memos = survey.written, survey.memos
@@ -363,6 +401,7 @@ class CodeWatch:
             return
         self._is_checking = True
         began, survey, digest = time.monotonic(), Survey(Budget(math.inf), self._folder), b""
+        survey.replaced = replacing(self._set_up.initial)
         bound = self._bound
         if not (bound.are_same(self._functions) and bound.are_files_same()):
             bound = Bindings(self._functions)
@@ -374,6 +413,8 @@ class CodeWatch:
             self._change = next(iter(changed_parts(self._parts, survey.parts)), UNNAMED)
             for memo in self._memos:
                 memo.note_change()
+        elif name := self._set_up.note_values(self._key_digest, functools.partial(_digest_of, self._folder)):
+            self._change = f"`{name}`"
         elif not self._change:
             self._confirmed_at = max(began, self._confirmed_at)
         self._note_written()

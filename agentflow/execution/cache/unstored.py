@@ -15,11 +15,7 @@ from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
 from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
 
-CHANGES_COPY: Final = "it changes its copy of "
-"""The beginning of the reason that `copy_writes` gives, with a warning of its own."""
-
 _INTENDED: Final = (
-    CHANGES_COPY,
     "it has cache=False",
     "it returned ",
     "it appends to ",

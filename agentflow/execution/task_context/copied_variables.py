@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.module_variables.finding import module_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.submission.arguments import shared_part
 from agentflow.execution.submission.definitions import is_users_function
@@ -62,11 +62,13 @@ class Variable(NamedTuple):
     """A global, a variable of a closure, a default, an attribute of a class or a module, or the object of a method.
 
     `key` stays the same for one copy. `name` is that in the code, and is empty for the object of a method.
+    `is_imported` says that it belongs to an imported module, and not to the notebook or script.
     """
 
     key: VariableKey
     name: str
     read: Callable[[], Any]
+    is_imported: bool = False
 
 
 class CopiedVariables:
@@ -93,10 +95,6 @@ class CopiedVariables:
         if shared_part(callee) is not None and _is_data(owner) and not is_variable:
             found.append(Variable((id(owner), ""), "", lambda: owner))
         self.variables = list({variable.key: variable for variable in found}.values())
-
-    def is_in_cache_key(self, name: str) -> bool:
-        """Return False for a variable that `cache_key` leaves out."""
-        return all({name, ALL_GLOBALS}.isdisjoint(ignored_by(fn)) for fn in self.functions)
 
     def _is_copy(self, code: Any) -> bool:
         if isinstance(code, type):
@@ -136,32 +134,34 @@ class CopiedVariables:
 
     def _variables_of(self, value: Any) -> Iterator[Variable]:
         if type(value) is ModuleType:
-            yield from _entries(value, vars(value), self._members_of(value))
+            yield from _entries(value, vars(value), self._members_of(value), is_imported=True)
         elif isinstance(value, type):
             # An enum remembers the combinations of its flags.
             if self._is_copy(value) and not issubclass(value, enum.Enum):
-                yield from _entries(value, vars(value), list(vars(value)))
+                yield from _entries(value, vars(value), list(vars(value)), is_imported=not is_copy(value))
         elif is_users_function(value) and self._is_copy(value):
             yield from _variables_of_function(value)
 
 
 def _variables_of_function(fn: FunctionType) -> Iterator[Variable]:
     space, code = fn.__globals__, fn.__code__
+    is_imported = bool(module_of(fn))
+    entries = functools.partial(_entries, is_imported=is_imported)
     mutable = [name for name in global_names(code) if type(space.get(name)) not in IMMUTABLE]
-    yield from _entries(space, space, [*mutable, *assigned_globals(code)])
-    yield from _entries(fn, vars(fn), list(own_attributes(fn)))
+    yield from entries(space, space, [*mutable, *assigned_globals(code)])
+    yield from entries(fn, vars(fn), list(own_attributes(fn)))
     for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
         if _is_data(content_of(cell)):
-            yield Variable((id(cell), name), name, functools.partial(content_of, cell))
+            yield Variable((id(cell), name), name, functools.partial(content_of, cell), is_imported)
     defaults = dict(defaults_of(fn)) | (fn.__kwdefaults__ or {})
-    yield from _entries(fn, defaults, [name for name in defaults if type(defaults[name]) not in IMMUTABLE])
+    yield from entries(fn, defaults, [name for name in defaults if type(defaults[name]) not in IMMUTABLE])
 
 
-def _entries(owner: Any, space: Any, names: Sequence[str]) -> Iterator[Variable]:
+def _entries(owner: Any, space: Any, names: Sequence[str], *, is_imported: bool) -> Iterator[Variable]:
     """Yield the variables with these names in a mapping, unless they are code or Python's own."""
     for name in names:
         if not name.startswith(("__", "_abc_")) and _is_data(space.get(name)):
-            yield Variable((id(owner), name), name, functools.partial(space.get, name, ABSENT))
+            yield Variable((id(owner), name), name, functools.partial(space.get, name, ABSENT), is_imported)
 
 
 def _is_data(value: Any) -> bool:

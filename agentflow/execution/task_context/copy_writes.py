@@ -4,12 +4,16 @@ The variables of a copy are fingerprinted before a call and compared afterwards:
 and then at the end of each batch. A variable whose fingerprint is slow is compared only while its function's `TimeAccount`
 allows it, so a write that only a late call makes to it may go unnoticed.
 
+The *set-up* of an imported module is meant to happen in each process, and gets no warning. That is a variable with a private
+name, or one that was unset or None and is assigned once, as in `if model is None: model = load()`.
+
 Invariant: a variable is reported only if its fingerprint has changed, or if it is too large for one and the code writes to it.
 """
 
 from __future__ import annotations
 
 import functools
+import itertools
 import math
 import time
 import weakref
@@ -17,17 +21,19 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from agentflow.core.control.commands import TaskWarning
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.copy_hash import CopyDigest, digest_of_copy
-from agentflow.execution.cache.unstored import CHANGES_COPY, warning_at
+from agentflow.execution.cache.unstored import warning_at
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables, Variable, VariableKey
 from agentflow.execution.task_context.initializer import Initializer
+from agentflow.introspection.global_generators import is_own_generator
+from agentflow.introspection.global_names import loaded_globals
 from agentflow.introspection.parameter_writes import writes_to
+from agentflow.introspection.reach import ABSENT
 from agentflow.objects.container_writes import change_container
-from agentflow.task_output import captured_output
-from agentflow.task_output.task_warnings import CHANGED_COPY, ChangedCopy, show_filtered
+from agentflow.task_output.captured_output import show_in_task
+from agentflow.task_output.task_warnings import CHANGED_COPY
 
 TIME_SHARE: Final = 0.01
 """The share of the elapsed time that the fingerprints for one function may take."""
@@ -44,7 +50,13 @@ class _Findings:
     """What this process has found of one function's calls in one run. Threads change it in single operations."""
 
     has_warned: bool = False
-    uncacheable_reason: str = ""
+
+
+class Remedies(NamedTuple):
+    """What the advice of a warning depends on."""
+
+    allows_threads: bool
+    is_cached: bool
 
 
 class TimeAccount:
@@ -56,13 +68,10 @@ class TimeAccount:
     ----------
     is_new : bool
         Whether no call has been watched yet.
-    has_written : bool
-        Whether a call has changed a variable. Those of a later run probably will, and the cache has to know.
     """
 
     def __init__(self) -> None:
         self.is_new = True
-        self.has_written = False
         self._free_at = -math.inf
         self._slow: set[str] = set()
 
@@ -72,7 +81,7 @@ class TimeAccount:
 
     def allows(self, name: str, now: float) -> bool:
         """Return whether there is time for the fingerprint of a variable."""
-        return self.is_quick(name) or self.has_written or now >= self._free_at
+        return self.is_quick(name) or now >= self._free_at
 
     def note_slow(self, name: str, secs: float, now: float) -> None:
         """Record the time of a slow fingerprint."""
@@ -91,11 +100,20 @@ def _account_of(_function: object) -> TimeAccount:
     return TimeAccount()
 
 
+class _Before(NamedTuple):
+    """A variable before the calls."""
+
+    digest: CopyDigest
+    is_unset: bool
+    loaded_id: int | None = None
+    """The `id` of the value with which a call has since set it up."""
+
+
 class _Digests(NamedTuple):
     """The first fingerprints of a copy's variables in a run. An imported function outlasts that."""
 
     run: Hashable
-    by_variable: dict[VariableKey, CopyDigest]
+    by_variable: dict[VariableKey, _Before]
 
 
 _digests: Final[dict[int, _Digests]] = {}
@@ -128,8 +146,9 @@ class CopyWatch:
         self._findings = _findings_of(run, function)
         self._account = _account_of(function)
         self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
-        has_more_to_find = not self._findings.uncacheable_reason
-        self._variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
+        has_more_to_find = not self._findings.has_warned
+        variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
+        self._variables = [variable for variable in variables if not _is_private_set_up(variable)]
         self._digests = _digests_of(self.callee, run) if self._variables else {}
         self._is_first = self._account.is_new
         self._begun: set[VariableKey] = set()
@@ -143,16 +162,11 @@ class CopyWatch:
         self._account.is_new = False
         for variable in self._variables:
             if variable.key not in self._digests and self._account.allows(variable.name, time.monotonic()):
-                self._digests.setdefault(variable.key, self._digest(variable))
+                self._digests.setdefault(variable.key, _Before(self._digest(variable), _is_unset(variable)))
                 self._begun.add(variable.key)
         self.due_at = -math.inf if self._is_first else time.monotonic() + PAUSE_SECS
 
-    @property
-    def uncacheable_reason(self) -> str:
-        """The reason not to store the results of the calls, or ""."""
-        return self._findings.uncacheable_reason
-
-    def compare(self, result: Any, *, is_last: bool, is_cached: bool) -> None:
+    def compare(self, result: Any, remedies: Remedies, *, is_last: bool) -> None:
         """Warn if the calls so far have changed a variable. `is_last` says that no call of the batch follows."""
         if not self._variables:
             return
@@ -162,8 +176,9 @@ class CopyWatch:
         self._variables = [variable for variable in watched if variable not in changed]
         self._is_first = False
         self.due_at = time.monotonic() + PAUSE_SECS
-        if changed:
-            self._report(changed, is_cached)
+        if changed and not self._findings.has_warned:
+            self._findings.has_warned = True
+            show_in_task(warning_at(self.callee, self._warning_text(changed, remedies), CHANGED_COPY))
 
     def _is_due(self, variable: Variable, is_last: bool) -> bool:
         if variable.key not in self._digests:
@@ -173,7 +188,11 @@ class CopyWatch:
         return self._is_first or self._account.is_quick(variable.name)
 
     def _has_changed(self, variable: Variable) -> bool:
-        before = self._digests[variable.key]
+        before, was_unset, loaded_id = self._digests[variable.key]
+        if was_unset and variable.is_imported:
+            if loaded_id is None and not _is_unset(variable):
+                self._digests[variable.key] = _Before(before, was_unset, id(variable.read()))
+            return loaded_id not in (None, id(variable.read()))
         if before.is_large and variable.key in self._begun and self._is_written_by_code(variable):
             return True
         after = self._digest(variable)
@@ -192,16 +211,48 @@ class CopyWatch:
         writes = {write for fn in self._reached.functions for write in writes_to(fn.__code__, variable.name)}
         return any(change_container({write}, variable.read()) for write in writes)
 
-    def _report(self, changed: list[Variable], is_cached: bool) -> None:
-        in_key = [_described(each) for each in changed if self._reached.is_in_cache_key(each.name)]
-        if in_key:
-            self._account.has_written = True
-            self._findings.uncacheable_reason = f"{CHANGES_COPY}{in_key[0]}, which a cached result would not"
-        if not self._findings.has_warned:
-            self._findings.has_warned = True
-            names = list(dict.fromkeys(map(_described, changed)))
-            text = _warning_text(name_of(self.callee), names, is_uncached=is_cached and bool(in_key))
-            _show(warning_at(self.callee, text, CHANGED_COPY))
+    def _warning_text(self, changed: list[Variable], remedies: Remedies) -> str:
+        function = name_of(self.callee)
+        names = list(dict.fromkeys(map(_described, changed)))
+        verb = "is" if len(names) == 1 else "are"
+        facts = f"{function} writes to {' and '.join(names)}, but the calls have copies, so yours {verb} unchanged"
+        values = [variable.read() for variable in changed]
+        read = {name for fn in self._reached.functions for name in loaded_globals(fn.__code__)}
+        if any(map(is_own_generator, values)):
+            advice = (
+                ", and the copies of a seeded generator draw the same numbers. Pass each call its own seed"
+            )
+        elif all(self._digests[each.key].is_unset and each.name in read for each in changed):
+            advice = (
+                ". Return what you want to keep, or use @af.once_per_process for what is loaded on first use"
+            )
+        elif any(_is_counter(each, read) for each in changed):
+            advice = ", and the values of a counter repeat. Return what you want to keep, and pass each call its number"
+        else:
+            advice = ". Return what you want to keep"
+        if remedies.allows_threads:
+            advice += (
+                '; or write executor="threads", where calls share your variables, with max_running=1 if they could '
+                "disturb each other"
+            )
+            if remedies.is_cached:
+                advice += f". After that, call cluster.cache.clear({function!r}), or its stored results are used again"
+        return facts + advice
+
+
+def _is_unset(variable: Variable) -> bool:
+    value = variable.read()
+    return value is None or value is ABSENT
+
+
+def _is_private_set_up(variable: Variable) -> bool:
+    # Whatever its name is, a generator that every process has seeded alike gives wrong statistics.
+    return variable.is_imported and variable.name.startswith("_") and not is_own_generator(variable.read())
+
+
+def _is_counter(variable: Variable, read: set[str]) -> bool:
+    value = variable.read()
+    return type(value) is itertools.count or (type(value) is int and variable.name in read)
 
 
 def _without_those_of(
@@ -212,28 +263,11 @@ def _without_those_of(
     return [each for each in reached.variables if each.name not in of_process]
 
 
-def _show(warning: TaskWarning) -> None:
-    if (capture := captured_output.current()) is not None:
-        capture.warn(warning)
-    else:  # the user's own runner keeps no output
-        show_filtered(warning.text, ChangedCopy, warning.file, warning.line, warning.module, {})
-
-
 def _described(variable: Variable) -> str:
     return f"`{variable.name}`" if variable.name else f"its {type(variable.read()).__name__} object"
 
 
-def _warning_text(function: str, names: list[str], *, is_uncached: bool) -> str:
-    return (
-        f"{function} writes to {' and '.join(names)}, but the calls have copies, so yours "
-        f"{'is' if len(names) == 1 else 'are'} unchanged, and the values of a random generator or a counter repeat. "
-        "Return what you want to keep, and pass each call its own seed or number; or write "
-        'executor="threads", where calls share your variables, with max_running=1 if they could disturb each other'
-        f"{'. The results are not stored in the cache' if is_uncached else ''}"
-    )
-
-
-def _digests_of(callee: Any, run: Hashable) -> dict[VariableKey, CopyDigest]:
+def _digests_of(callee: Any, run: Hashable) -> dict[VariableKey, _Before]:
     """Return the fingerprints that earlier batches of a run have taken of a copy."""
     known = _digests.get(id(callee))
     if known is not None and known.run == run:

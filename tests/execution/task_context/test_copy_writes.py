@@ -151,9 +151,7 @@ def test_a_write_of_one_late_call_is_found_beside_a_variable_that_is_slow_to_com
 
 def test_the_warning_is_at_the_function_says_what_to_do_and_comes_once(cluster):
     use = function_of("[]", "thing.append(n)")
-    with pytest.warns(
-        ChangedCopy, match='yours is unchanged.*counter repeat.*Return.*executor="threads"'
-    ) as shown:
+    with pytest.warns(ChangedCopy, match='yours is unchanged. Return.*executor="threads"') as shown:
         cluster.map(use, range(50)).result(timeout=SOON)
     assert [each.lineno for each in shown] == [use.__code__.co_firstlineno]
     assert said_by(cluster, use) == []
@@ -218,33 +216,41 @@ def test_each_cluster_warns_although_their_runs_have_the_same_keys_and_process(k
                 assert said_by(cluster, use, [1]) == ["use writes to `thing`"]
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("executor", ["auto", "processes"])
 @pytest.mark.parametrize(
-    ("value", "statement"),
+    ("value", "statement", "fitting"),
     [
-        ("[]", "thing.append(n)"),
-        ("random.Random(1)", "thing.random()"),
-        ("random.Random(1)", "n == 700 and thing.random()"),
+        ("[]", "thing.append(n)", None),
+        ("None", "thing = n", None),
+        ("None", "thing = thing or [n]", "once_per_process"),
+        ("0", "thing += 1", "counter"),
+        ("random.Random(1)", "thing.random()", "seed"),
     ],
 )
-def test_no_result_after_a_write_is_cached(tmp_path, executor, value, statement):
-    use = function_of(value, statement)
+def test_the_warning_names_only_the_remedies_that_fit(cluster, value, statement, fitting):
+    with said() as texts:
+        cluster.map(function_of(value, statement), range(6)).result(timeout=SOON)
+    named = [word for word in ("once_per_process", "counter", "seed", "cache") if word in texts[0]]
+    assert named == ([fitting] if fitting else [])
+
+
+@pytest.mark.slow
+def test_threads_are_not_advised_where_they_would_be_refused():
+    pool = ProcessPoolExecutor(1, multiprocessing.get_context("spawn"))
+    with pool, af.Cluster(masters=1, workers=1, executor=pool) as cluster, said() as texts:
+        cluster.submit(function_of("[]", "thing.append(n)"), 1).result(timeout=SOON)
+    assert ["threads" in text for text in texts] == [False]
+
+
+@pytest.mark.parametrize("executor", ["auto", pytest.param("processes", marks=pytest.mark.slow)])
+def test_results_after_a_write_are_stored_and_the_warning_says_how_to_clear_them(tmp_path, executor):
+    use = function_of("None", "thing = n if n == 3 else thing")
     with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path) as cluster:
         with said() as texts:
-            cluster.map(use, range(1000)).result(timeout=SOON)
-        again = cluster.map(use, range(1000)).wait(SOON).frames.tasks()
-    assert [text.endswith("not stored in the cache") for text in texts] == [True]
-    assert not again.cached[700]
-    assert "700" in statement or not again.cached.any()
-
-
-@pytest.mark.parametrize("executor", ["auto", "processes"])
-def test_a_variable_that_the_key_ignores_does_not_keep_results_from_the_cache(tmp_path, executor):
-    use = cell("memo = {}\n@af.cache_key(ignore='memo')\ndef use(n): return memo.setdefault(n, n)")["use"]
-    with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path) as cluster:
-        assert said_by(cluster, use) == ["use writes to `memo`"]
+            cluster.map(use, range(6)).result(timeout=SOON)
         assert cluster.map(use, range(6)).wait(SOON).frames.tasks().cached.all()
+        [text] = texts
+        eval(text.partition("After that, call ")[2].partition(", or")[0])
+        assert cluster.cache.entries().empty
 
 
 def test_an_object_that_changes_whenever_it_is_pickled_gets_no_warning(cluster):

@@ -17,8 +17,8 @@ import re
 import sys
 import types
 from collections import Counter, defaultdict, deque
-from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.live_handles import has_handles
 from agentflow._util.text import a_kind
@@ -100,6 +100,9 @@ _WRAPPER_BOOKKEEPING: Final = frozenset({"__module__", "__annotate__", "__annota
 
 _DISPATCHER: Final = functools.singledispatch(repr).__code__  # type: ignore[attr-defined]
 
+Replaced: TypeAlias = Mapping[tuple[int, str], Any]
+"""Values by the `id` of a class or of a module's globals, and by a name in that."""
+
 
 class CodeHash(ValueHash):
     """Hashes a value, including all the code in it.
@@ -113,6 +116,8 @@ class CodeHash(ValueHash):
         callables that they reach.
     reaches_random, is_vouched : bool
         Whether the code reaches the generator of `random`, and whether a version stands for some of it.
+    replaced : Replaced
+        The values that are hashed instead of those of some variables. Set it before the first value is added.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -122,6 +127,7 @@ class CodeHash(ValueHash):
         self.variables: list[Any] = []
         self.natives: list[Any] = []
         self.reaches_random = self.is_vouched = False
+        self.replaced: Replaced = {}
         self._plain: list[Any] = []
         self._generators: set[str] = set()
         self._is_unconditional = True
@@ -287,6 +293,8 @@ class CodeHash(ValueHash):
             value = None
             try:
                 value = _resolve(use, fn, cells)
+                if use.scope == "global":
+                    value = self.replaced.get((id(fn.__globals__), use.name), value)
                 self._add_use(use, value, fn, done)
             except Incomparable as error:
                 error.locate(use.name, "a module" if use.scope == "import" else a_kind(value), fn.__name__)
@@ -324,12 +332,13 @@ class CodeHash(ValueHash):
             if path[0] in self._ignored:
                 return
             space = vars(value)
-            if path[0] not in space:
+            member = self.replaced.get((id(space), path[0]), space.get(path[0], ABSENT))
+            if member is ABSENT:
                 if use.scope == "import" and "__path__" in space:
                     raise _not_imported(f"{value.__name__}.{path[0]}")
                 break
             self.add_unloaded_edit(space)
-            module, value, path = value.__name__, space[path[0]], path[1:]
+            module, value, path = value.__name__, member, path[1:]
         if package := _word_reader(value, path or ()):
             # `smf` is statsmodels.formula.api, and its functions are named `from_formula`.
             signs = " ".join([getattr(value, "__name__", ""), *reading_of(fn.__code__).names])
@@ -382,7 +391,8 @@ class CodeHash(ValueHash):
 
     def add_class(self, cls: type) -> None:
         """Add a class that has no installed name."""
-        inside = {name: member for name, member in vars(cls).items() if name not in _CLASS_BOOKKEEPING}
+        members = self._variables_of(cls, vars(cls))
+        inside = {name: member for name, member in members.items() if name not in _CLASS_BOOKKEEPING}
         # A dataclass without a docstring gets its signature as one, which may contain object addresses.
         doc = None if str(cls.__doc__).startswith(f"{cls.__name__}(") else cls.__doc__
         was_unconditional, self._is_unconditional = self._is_unconditional, False
@@ -404,11 +414,16 @@ class CodeHash(ValueHash):
         elif self.is_new(module):
             inside = {
                 key: version_of(value.__name__) if _is_library(value) else value
-                for key, value in space.items()
+                for key, value in self._variables_of(space, space).items()
                 if key not in _MODULE_BOOKKEEPING
             }
             self.add_unloaded_edit(space)
             self.add(("module", type(module), inside))
+
+    def _variables_of(self, owner: Any, variables: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return all variables of a class or a module, with the `replaced` values."""
+        others = {name: value for (key, name), value in self.replaced.items() if key == id(owner)}
+        return {name: value for name, value in {**variables, **others}.items() if value is not ABSENT}
 
     def _add_library_state(self, module: Any, path: tuple[str, ...], *, is_imported: bool) -> None:
         """Hash the state of an installed module's attribute that the package's version does not determine.

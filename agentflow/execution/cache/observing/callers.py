@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import sys
+from collections.abc import Callable
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -32,6 +33,9 @@ Definition: TypeAlias = tuple[str, str, int]
 
 KNOWN_MEMOS: Final[set[Definition]] = set()
 """The `definition_of` the code of memoized functions, which may be methods or closures. Any thread adds to it."""
+
+KNOWN_LOADERS: Final[dict[Definition, Callable[[], bool]]] = {}
+"""Likewise for the functions that keep what they load in a variable, each with whether it is doing so; see `set_up`."""
 
 
 class Caller(NamedTuple):
@@ -76,6 +80,8 @@ def caller(skipped: int = 0) -> Caller:
             user = user or frame
             if name := memo_name(code, frame.f_globals):
                 memos.append(name)
+            elif KNOWN_LOADERS and KNOWN_LOADERS.get(definition_of(code), bool)():
+                memos.append(name_of_code(code))
         elif user is None and not module.startswith(_HOOKS):
             if module == "asyncio.events":  # what runs the event loop has no part in this
                 break
