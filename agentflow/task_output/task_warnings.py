@@ -62,6 +62,13 @@ class ChangedCopy(SuspectResults):
 CHANGED_COPY: Final = ((__name__, ChangedCopy.__name__),)
 
 
+class MissingSetUp(SuspectResults):
+    """Calls have copies of variables that lack what the initializer has set up."""
+
+
+MISSING_SET_UP: Final = ((__name__, MissingSetUp.__name__),)
+
+
 def printed_warning() -> TaskWarning | None:
     """Return the warning that is being written to the caller's stream, if any.
 
@@ -143,7 +150,7 @@ class ShownWarnings:
         texts = self._texts.setdefault((warning.classes, warning.file, warning.line, function), set())
         if warning.text in texts or len(texts) == MAX_WARNINGS:
             return
-        if warning.classes in (NOT_CACHED, MIXED, UNSEEDED, CHANGED_COPY):
+        if warning.classes in (NOT_CACHED, MIXED, UNSEEDED, CHANGED_COPY, MISSING_SET_UP):
             if texts:  # one reason for each function is enough
                 return
             is_filtered = False  # the worker made it without the module `warnings`

@@ -38,6 +38,7 @@ ITEMS_BYTES: Final = 64 << 20
 """The items of a dynamic map are compared if together they are no larger."""
 
 _UNOBSERVED: Final = "it may use files, and the earlier run has no record of them"
+_LACKED_SET_UP: Final = "calls of the earlier run lacked what the initializer has set up"
 
 
 class RunTables(NamedTuple):
@@ -108,6 +109,8 @@ def reusable(
         reason = (
             USES_HANDLE if is_given_handle else clock_reason(call.fn, call.args, call.kwargs, hints.of(task))
         )
+        if not reason and _lacked_set_up(table, maps.get(task) or same[task]):
+            reason = _LACKED_SET_UP
         if not reason:
             findings = results.findings(
                 earlier, may_use_files=any(hint.may_use_files for hint in hints.of(task))
@@ -174,6 +177,12 @@ def reusable(
             some_of(again),
         )
     return found
+
+
+def _lacked_set_up(table: CallTable, task: TaskId) -> bool:
+    """Return whether calls of a task's function lacked what the initializer has set up."""
+    placement = table.placement_at(table.call_position(task)) if task in table.position else None
+    return placement is not None and placement.lacks_set_up
 
 
 def some_of(tasks: Sequence[TaskId]) -> str:

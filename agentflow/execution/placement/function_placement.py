@@ -108,7 +108,7 @@ class Needs:
 class FunctionPlacement:
     """The decisions for the calls of one function in a run, and the snapshot that goes with them.
 
-    Any thread may read the fields without a lock. Only the methods of this class assign them.
+    Any thread may read the fields without a lock. Only the methods of this class assign them, except `lacks_set_up`.
     """
 
     # --- Fixed at submission --------------------------------------------------------------------------------
@@ -158,6 +158,8 @@ class FunctionPlacement:
     """These two count only the calls that ended while `runs_on` was EITHER."""
     launches: dict[AttemptId, Launch] = field(default_factory=dict)
     """Where each batch went, by its first attempt. Any thread may add an entry, so iterate over a copy."""
+    lacks_set_up: bool = False
+    """Whether calls on threads have lacked what the initializer has set up. `worker.missing_set_up` assigns it."""
 
     @property
     def takes_snapshot(self) -> bool:

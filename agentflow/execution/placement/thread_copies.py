@@ -74,6 +74,8 @@ class ThreadCopies:
         self, snapshot: Snapshot, *, is_in_arguments: bool, is_nested: bool, copies_classes: bool
     ) -> None:
         self.copies_classes = copies_classes
+        self.compared: set[object] = set()
+        """The variables that `worker.missing_set_up` has compared. Any thread may add to it."""
         self._snapshot = snapshot
         # Any argument may be, or contain, an instance of a copied class.
         self._swaps_arguments = is_in_arguments or copies_classes

@@ -193,13 +193,17 @@ class CallTable:
 
     def call_of(self, task: TaskId) -> Call | None:
         """Return a task's call as it was submitted, or None if it has no function. The caller must not modify it."""
-        return self.calls[self.position.get(task + ITEMS_SUFFIX, self.position[task])]
+        return self.calls[self.call_position(task)]
+
+    def call_position(self, task: TaskId) -> int:
+        """Return the position of a task's call. A dynamic map has it at the task that lists its items."""
+        return self.position.get(task + ITEMS_SUFFIX, self.position[task])
 
     def with_calls(self, calls: Mapping[TaskId, Call]) -> CallTable:
         """Return a table in which some tasks have other functions. `cache` and `reused` depend on those, and are unset."""
         replaced = list(self.calls)
         for task, call in calls.items():
-            replaced[self.position.get(task + ITEMS_SUFFIX, self.position[task])] = call
+            replaced[self.call_position(task)] = call
         table = CallTable(replaced, self.position, self.retry_on, self.ends, self.lent)
         table.about, table.traceparent, table.with_futures = self.about, self.traceparent, self.with_futures
         table.settings, table.classes, table.hints = self.settings, self.classes, self.hints

@@ -21,4 +21,5 @@ For particular features:
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
 - `shared_arguments` finds the slow copies of arguments that the user could avoid.
+- `missing_set_up` warns of calls that have fallen back to threads, and lack what the initializer has set up.
 """
