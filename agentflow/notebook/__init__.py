@@ -4,7 +4,7 @@
 so scripts never load it. Start with `reprs`, which registers the displays of each class. `pictures` draws
 SVG. `live` contains the interactive views, `static` their JavaScript, and `labextension` the JupyterLab
 extension that saves their pictures in notebooks. `html` builds HTML, `printing` adds a PNG to it,
-`terminal` formats for rich, and `styling` colours DataFrames.
+`animation` spares the frames of a loop that PNG, `terminal` formats for rich, and `styling` colours DataFrames.
 
 How an event reaches the screen, for example when a master wins an election:
 
@@ -30,9 +30,9 @@ pictures of unfinished things, `workloads` displays the result of a workload, `e
 `waiting` shows the progress line of a waiting cell, and `magics` defines the IPython magics.
 """
 
+from agentflow.notebook import animation as animation
 from agentflow.notebook import exercises as exercises
 from agentflow.notebook import histories as histories
-from agentflow.notebook import printing as printing
 from agentflow.notebook import reprs as reprs
 from agentflow.notebook import run_verdicts as run_verdicts
 from agentflow.notebook import workloads as workloads

@@ -12,7 +12,7 @@ import re
 import textwrap
 from typing import Any, Final
 
-from agentflow._util.views import PNG, view
+from agentflow._util.views import PNG
 from agentflow.introspection.cells import current_shell, is_marimo
 from agentflow.notebook.html import REDUCED_MOTION_MEDIA, SVG_URI
 from agentflow.notebook.pictures import svg
@@ -35,7 +35,6 @@ _PICTURE: Final = re.compile(
 _WORDS: Final = re.compile(r"<(h4|pre|table)\b")
 
 
-@view("png", dict)
 def with_png(bundle: dict[str, Any]) -> dict[str, Any]:
     """Return a MIME bundle with a PNG of the pictures in its HTML. If that fails, its text says why."""
     if PNG in bundle or not _is_png_wanted():

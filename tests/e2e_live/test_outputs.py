@@ -174,3 +174,26 @@ def test_views_work_between_cells_if_ipykernel_lacks_the_private_way_to_a_subshe
     book = sheet(remove, SETUP + "gate.set()", RUN)
     assert book.run()
     open_card_and_retry(book)
+
+
+def test_an_animation_leaves_one_output_with_the_png_of_its_last_frame(sheet):
+    setup = "import agentflow as af, ipywidgets\nsim = af.Simulation(masters=3, workers=2, seed=1)"
+    loop = "for _ in range(10):\n    sim.run_for(0.5)\n    "
+    book = sheet(
+        setup,
+        loop + "display(sim, clear=True)",
+        loop + "display(sim.plot.panel(), clear=True)",
+        "sim.plot.panel()",
+        "out = ipywidgets.Output()\ndisplay(out)\n"
+        + loop
+        + "with out: display(sim.plot.panel(), clear=True)",
+        loop
+        + "display(sim.plot.panel(), clear=True)\nget_ipython().display_pub.clear_output(True)\nprint('done')",
+    )
+    assert book.run()
+    until(lambda: "image/png" in book.save().cells[1].outputs[0].data, interval=POLL_S)
+    _, (_,), (last,), (alone,), (_,), (text,) = (cell.outputs for cell in book.save().cells)
+    assert last.data["image/png"] == alone.data["image/png"]
+    assert text.text == "done\n"
+    expect(book.page.locator(".af-live")).to_have_count(1)
+    expect(book.page.locator(".jupyter-widgets .jp-OutputArea-child img")).to_have_count(1)

@@ -23,6 +23,7 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.runs.run import Run
 from agentflow.errors import AgentflowError
 from agentflow.introspection.cells import current_cell
+from agentflow.notebook import animation
 from agentflow.notebook.html import escape
 from agentflow.notebook.live import session
 from agentflow.notebook.live.session import Bundle
@@ -124,6 +125,8 @@ class LiveOutput(session.Display):
         self._drawn_at = time.monotonic()
         self._printed: tuple[Bundle, Bundle] = ({}, {})
         """The latest picture that was given a PNG, without and with it."""
+        self.is_frame = animation.is_frame()
+        """Whether it has no PNG because it is a frame of an animation, which is still running or has replaced it."""
         if not self._has_marker:
             self._add_png(self._picture)
 
@@ -178,6 +181,10 @@ class LiveOutput(session.Display):
         if version is not None or self._kept_picture or is_idle:
             self._add_png(self._kept_picture or self._picture)
 
+    def end_frame(self) -> None:
+        """Let `redraw` add the PNG, as for any other output."""
+        self.is_frame = False
+
     def freeze(self) -> None:
         """Replace the output with its static picture."""
         if self._pinned is None:
@@ -186,6 +193,8 @@ class LiveOutput(session.Display):
 
     def _add_png(self, picture: Bundle) -> Bundle:
         """Return a picture with its PNG, and keep that for `bundle`."""
+        if self.is_frame:
+            return picture
         plain, printed = self._printed
         if picture != plain:
             printed = with_png(picture)
@@ -229,6 +238,8 @@ def show(subject: Any, view: Callable[[], Widget], *, pin: bool) -> LiveOutput:
     with _lock:
         output = LiveOutput(subject, view(), pin=pin)
         output.publish(output.bundle(), update=False)
+        if output.is_frame:
+            animation.add_frame(output.id, output.end_frame)
         _outputs.append(output)
         del _outputs[: -session.MAX_DISPLAYS]
     refresh()

@@ -20,6 +20,7 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.cluster.cluster import close_all
 from agentflow.errors import AgentflowError
 from agentflow.introspection.cells import current_kernel, current_shell
+from agentflow.notebook import animation
 from agentflow.notebook.printing import with_png
 
 with contextlib.suppress(ImportError):
@@ -68,6 +69,10 @@ class Display:
         self._content = bundle
         publish_display_data(bundle, self.metadata, transient={"display_id": self.id}, update=update)  # type: ignore[no-untyped-call]
 
+    def end_frame(self) -> None:
+        """Add the PNG to a frame of an animation that has ended with it."""
+        self.publish(with_png(self._content), update=True)
+
     def freeze(self) -> None:
         """Replace the output with its static picture."""
         if self.subject is not None:
@@ -108,7 +113,11 @@ def show(subject: Any, still: Callable[[], Bundle], *, pin: bool) -> None:
     """Display the result of `still`. With `pin`, it is never refreshed."""
     after_each_cell(_after_cell)
     display = Display(subject, still)
-    display.publish(with_png(still()), update=False)
+    if animation.is_frame():
+        display.publish(still(), update=False)
+        animation.add_frame(display.id, display.end_frame)
+    else:
+        display.publish(with_png(still()), update=False)
     if not pin:
         with _lock:
             _displays.append(display)
