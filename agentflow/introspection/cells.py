@@ -24,6 +24,12 @@ def current_kernel() -> Any:
     return getattr(current_shell(), "kernel", None)
 
 
+def autoreload_magics() -> Any:
+    """Return the object behind `%autoreload`, or None if that extension is not loaded."""
+    shell = current_shell()
+    return None if shell is None else shell.magics_manager.registry.get("AutoreloadMagics")
+
+
 def is_notebook() -> bool:
     """Whether the code runs in a Jupyter kernel or in marimo."""
     return current_kernel() is not None or is_marimo()

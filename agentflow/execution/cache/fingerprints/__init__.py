@@ -4,6 +4,7 @@
 - `value_hash` hashes data, which `value_parts` takes apart. `configuration` says what counts of a library's client.
 - `code_hash` hashes code with its helpers and globals. `code_origin` tells installed code from the user's.
   `query_variables` finds the globals that its strings name, and `bindings` notices later assignments.
+  `autoreload` gives a function that IPython has patched the key of a new import.
 - `loader_inputs` tells `once_per_process` when to load again, and `copy_hash` whether calls have changed a copy.
 - `cache_key` lets the user leave something out, and `files` declare a file.
 """

@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from agentflow._util.live_handles import has_handles
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import TaskHandle
+from agentflow.execution.cache.fingerprints.autoreload import as_imported
 from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_origin import (
     installed_name,
@@ -129,6 +130,7 @@ class CodeHash(ValueHash):
         self.reaches_random = self.is_vouched = False
         self.replaced: Replaced = {}
         self._plain: list[Any] = []
+        self._docstrings: set[str | None] = set()
         self._generators: set[str] = set()
         self._is_unconditional = True
         self._ignored: frozenset[str] = frozenset()
@@ -162,7 +164,7 @@ class CodeHash(ValueHash):
         docstring_uses = (reading_of(fn.__code__).names & {"__doc__", "getdoc"} for fn in self.functions)
         if self.counts_extras or any(docstring_uses):
             return strings
-        return strings - {fn.__doc__ for fn in self.functions}
+        return strings - self._docstrings
 
     def write_plain(self, value: Any) -> None:
         """Write plain data, and keep it so that its strings can be searched for the names of variables."""
@@ -255,20 +257,23 @@ class CodeHash(ValueHash):
         self._ignored = outer
 
     def _add_definition(self, fn: types.FunctionType) -> None:
-        code, module_name = fn.__code__, fn.__globals__.get("__name__")
+        code, module_name = fn.__code__, fn.__globals__.get("__name__", "__main__")
         if code is _DISPATCHER:
             self.add(("singledispatch", fn.registry))  # type: ignore[attr-defined]
             return
+        is_installed = not is_local(module_name)
+        code, doc = (code, fn.__doc__) if is_installed else as_imported(fn)
+        self._docstrings.add(doc)
         analysis = reading_of(code)
         attributes = {name: value for name, value in vars(fn).items() if name not in _WRAPPER_BOOKKEEPING}
         if is_a(attributes.get("retry"), "tenacity", "BaseRetrying"):
             attributes.pop("statistics", None)  # those of the latest call
         self.write(b"function", analysis.digest)
-        self.add((fn.__name__, fn.__doc__, _annotations(fn)))
+        self.add((fn.__name__, doc, _annotations(fn)))
         if fn.__defaults__ or fn.__kwdefaults__ or attributes:
             self.add((*_defaults(fn), tuple(attributes.items())))
         cells = cells_of(fn)
-        if module_name is not None and not is_local(module_name):
+        if is_installed:
             self.installed.add(version_of(module_name).encode())
             self.add((version_of(module_name), tuple(cells.values())))
             return

@@ -16,6 +16,7 @@ from typing import Any, Final
 from agentflow._compat import MOVED_AFTER_0_5
 from agentflow._util.system.packages import version_in_use
 from agentflow.errors.user_code import is_library
+from agentflow.execution.cache.fingerprints.autoreload import has_autoreloaded
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
 from agentflow.execution.cache.observing.patches import original_of
 from agentflow.executors.own_modules import module_attribute
@@ -120,7 +121,7 @@ def _file_of(top: str) -> str | None:
 
 
 _loaded: dict[str, tuple[object, Stamp]] = {}
-"""For each file, its module's spec, which a reload replaces, and the file's stamp when that spec was first seen.
+"""For each file, its module's spec, which a reload replaces, and the file's stamp when it was first seen as loaded.
 
 Any thread sets an entry, in one assignment.
 """
@@ -135,7 +136,11 @@ def unloaded_edit(namespace: dict[str, Any]) -> Stamp:
     if not isinstance(file, str) or spec is None or namespace.get("__name__") == "__main__":
         return None
     now, known = stamp_of(file), _loaded.get(file)
-    if known is None or known[0] is not spec:
+    # `%autoreload` may patch a module in place, which leaves its spec.
+    is_patched = (
+        known is not None and known[1] != now and has_autoreloaded(namespace.get("__name__", ""), file)
+    )
+    if known is None or known[0] is not spec or is_patched:
         known = _loaded[file] = spec, now
     return None if known[1] == now else now
 
