@@ -62,11 +62,11 @@ class ChangedCopy(SuspectResults):
 CHANGED_COPY: Final = ((__name__, ChangedCopy.__name__),)
 
 
-class MissingSetUp(SuspectResults):
+class SetUpWarning(SuspectResults):
     """Calls have copies of variables that lack what the initializer has set up."""
 
 
-MISSING_SET_UP: Final = ((__name__, MissingSetUp.__name__),)
+MISSING_SET_UP: Final = ((__name__, SetUpWarning.__name__),)
 
 
 def printed_warning() -> TaskWarning | None:

@@ -9,7 +9,7 @@ from polling import SOON
 
 import agentflow as af
 from agentflow.execution.cache.unchanged import ComputedAgain
-from agentflow.task_output.task_warnings import MissingSetUp
+from agentflow.task_output.task_warnings import SetUpWarning
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("two_cores")]
 
@@ -65,7 +65,7 @@ def test_calls_that_lack_the_set_up_get_one_warning_at_their_function(notebook, 
     with cluster_of(notebook, LACKING[name]) as cluster:
         assert 1 in rates(cluster.map(notebook.convert, range(40)))
     (warning,) = shown
-    assert (warning.category, warning.lineno) == (MissingSetUp, notebook.convert.__code__.co_firstlineno)
+    assert (warning.category, warning.lineno) == (SetUpWarning, notebook.convert.__code__.co_firstlineno)
     assert f"lack what the initializer has set up in `{name}`" in str(warning.message)
     assert 'executor="threads"' in str(warning.message)
 
@@ -94,7 +94,7 @@ def test_a_call_that_fails_for_lack_of_a_variable_has_the_warning(notebook, show
     with cluster_of(notebook, "def set_up():\n global RATE\n RATE = 100\ndef rate(): return RATE") as cluster:
         (error,) = cluster.map(notebook.convert, [1], return_exceptions=True).result(timeout=SOON)
     assert isinstance(error, NameError)
-    assert [each.category for each in shown] == [MissingSetUp]
+    assert [each.category for each in shown] == [SetUpWarning]
 
 
 def test_a_function_that_no_process_can_load_gets_the_warning(notebook, shown):
@@ -108,7 +108,7 @@ def test_a_function_that_no_process_can_load_gets_the_warning(notebook, shown):
     """)
     with cluster_of(notebook, EDITED + "\ndef rate(): return local and settings['rate']") as cluster:
         assert rates(cluster.map(notebook.convert, range(2, 10))) == [1] * 8
-    assert [each.category for each in shown] == [MissingSetUp]
+    assert [each.category for each in shown] == [SetUpWarning]
 
 
 def test_a_method_of_a_later_argument_is_checked_too(notebook, shown):
@@ -116,7 +116,7 @@ def test_a_method_of_a_later_argument_is_checked_too(notebook, shown):
     with cluster_of(notebook, source) as cluster:
         notebook.run("def run_job(job): return job and job.rate(), threading.Lock()")
         assert rates(cluster.map(notebook.run_job, [None, notebook.Job()])) == [None, 1]
-    assert [each.category for each in shown] == [MissingSetUp]
+    assert [each.category for each in shown] == [SetUpWarning]
 
 
 @pytest.mark.parametrize("shape", ["task", "dynamic map"])
@@ -142,5 +142,5 @@ def test_reuse_takes_no_result_that_lacked_the_set_up_nor_one_derived_from_it(no
         second = cluster.submit(flow(), reuse=first).wait(timeout=SOON)
         assert second.result("stamp") == first.result("stamp")
         assert "rate" in set(second.frames.attempts().task)
-    assert [each.category for each in shown] == [MissingSetUp, ComputedAgain]
+    assert [each.category for each in shown] == [SetUpWarning, ComputedAgain]
     assert "lacked what the initializer has set up" in str(shown[1].message)
