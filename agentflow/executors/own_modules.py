@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_user_source
+from agentflow.introspection.cells import autoreload_magics
 
 _NO_MODULES: Final = ("__main__", "__mp_main__")
 
@@ -83,10 +84,7 @@ def _autoreloaded(files: Mapping[str, str]) -> Mapping[str, float]:
     From IPython 9 on, autoreload patches edited functions in place, so the module itself shows no sign of a
     reload.
     """
-    if "IPython.extensions.autoreload" not in sys.modules:
-        return {}
-    shell = sys.modules["IPython"].get_ipython()
-    magics = None if shell is None else shell.magics_manager.registry.get("AutoreloadMagics")
+    magics = autoreload_magics()
     try:
         return {} if magics is None else magics._reloader.modules_mtimes
     except AttributeError:  # this version does not tell, so every edit counts as reloaded
