@@ -2,7 +2,8 @@
 
 Invariant: modifying a copy affects neither the original nor any other copy. An object that occurs twice in a
 value is copied once. Two kinds of objects are shared instead: immutable ones, and those that cannot be
-copied, such as a lock, a socket, a connection, or any object that holds one.
+copied, such as a lock, a socket, a connection, or any object that holds one. So is the node of a parsed page,
+whose copy would lose that page.
 
 This is like `copy.deepcopy`, but plain data is copied in C, which is about 20 times as fast; see
 `bulk_copies`. Each type has a *copier* function. This module has those for containers and ordinary objects,
@@ -38,6 +39,7 @@ from agentflow.introspection.attributes import is_library_class, lost_attributes
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.shared_memory import Pages
+from agentflow.serialization.documents import has_document
 
 IMMUTABLE: Final[frozenset[type]] = frozenset(
     {
@@ -212,15 +214,15 @@ class CopyContext:
             limit = sys.getrecursionlimit()
             sys.setrecursionlimit(max(limit, MAX_DEPTH))
             try:
-                self._roll_back(memo_size)
+                self.roll_back(memo_size)
                 return self.copy(value)
             except RecursionError:
-                self._roll_back(memo_size)
+                self.roll_back(memo_size)
                 return self.own(value)
             finally:
                 sys.setrecursionlimit(limit)
 
-    def _roll_back(self, memo_size: int) -> None:
+    def roll_back(self, memo_size: int) -> None:
         """Roll the memo back to its first `memo_size` entries."""
         while len(self.memo) > memo_size:
             self.memo.popitem()
@@ -252,7 +254,7 @@ class CopyContext:
         except (MemoryError, RecursionError):
             raise
         except Exception:
-            self._roll_back(memo_size)
+            self.roll_back(memo_size)
         finally:
             self._is_inside = False
         if is_one_shot(value):
@@ -375,9 +377,9 @@ def _copy_attributes(context: CopyContext, value: Any) -> Any:
 
 def copy_object(context: CopyContext, value: Any) -> Any:
     """Copy an instance of any class by `__deepcopy__` or `__reduce_ex__`, unless it owns a resource such as a lock."""
-    return (
-        pinned(context, value) if module_of_generator(value) else context.copy_or_share(value, _copy_instance)
-    )
+    if module_of_generator(value) or has_document(value):
+        return pinned(context, value)
+    return context.copy_or_share(value, _copy_instance)
 
 
 def _copy_instance(context: CopyContext, value: Any) -> Any:
@@ -391,8 +393,7 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
             refuse(context, value)  # fail early, before the other attributes are copied
     deep = getattr(kind, "__deepcopy__", None)
     if deep is not None:
-        context.mark_opaque()
-        copied = context.memo[id(value)] = deep(value, context.memo)
+        copied = context.memo[id(value)] = _deep_copy(context, value, deep)
         if type(copied) is kind or "__deepcopy__" in vars(kind):
             return copied
         del context.memo[id(value)]  # an inherited method may return its own class, as `array.array` does
@@ -402,6 +403,22 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
     copied = _build(context, value, *context.keep_alive(parts))
     if not is_plain and kind.__dictoffset__:
         _restore_attributes(value, copied)
+    return copied
+
+
+def _deep_copy(context: CopyContext, value: Any, deep: Callable[[Any, dict[int, Any]], Any]) -> Any:
+    """Call an object's `__deepcopy__`. If that has taken nodes out of their documents, call it again with those shared."""
+    context.mark_opaque()
+    memo = context.memo
+    # `copy.deepcopy` lists each object that it copies under this key, to keep it alive.
+    originals = memo.setdefault(id(memo), [])
+    memo_size, count = len(memo), len(originals)
+    copied = deep(value, memo)
+    if nodes := list(filter(has_document, originals[count:])):
+        context.roll_back(memo_size)
+        for node in nodes:
+            context.own(node)
+        copied = deep(value, memo)
     return copied
 
 

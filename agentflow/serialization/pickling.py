@@ -35,6 +35,7 @@ from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_impor
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
+from agentflow.serialization.documents import Documents, has_document
 from agentflow.serialization.memo_tokens import memo_token
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
 from agentflow.serialization.numpy_nan import dump_all
@@ -179,11 +180,17 @@ def _pickler() -> Any:
     class Pickler(cloud_pickler()):  # type: ignore[misc]
         dispatch_table = table
 
+        @functools.cached_property
+        def documents(self) -> Documents:
+            return Documents()
+
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
             if weights := reduce_weights(obj):
                 return weights
+            if has_document(obj):
+                return self.documents.reduce(obj)
             if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
                 return reduce_exception(obj)
             if isinstance(obj, type):

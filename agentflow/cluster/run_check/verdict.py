@@ -103,7 +103,7 @@ def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
         result = "it agrees" if repeated == 1 else "all agree"
     summary = f"repeated {repeated:,} of {plural(survey.total, 'call')}; {result}"
     examples = _examples([*different, *unknown])
-    remarks = (*omissions[:EXAMPLES], *tally.remarks, *_on_extra_calls(tally))
+    remarks = (*omissions[:EXAMPLES], *tally.remarks, *_on_method(tally))
     coverage = tuple(_coverage(group, tally) for group in survey.groups)
     paragraphs = ["\n".join(example.lines()) for example in examples]
     paragraphs.append("\n".join([*remarks, *_coverage_lines(coverage)]))
@@ -163,13 +163,15 @@ def _omissions(survey: Survey, tally: Tally) -> list[str]:
     return found
 
 
-def _on_extra_calls(tally: Tally) -> list[str]:
-    extra = tally.calls - tally.repeated.total()
-    return (
-        [f"It made {plural(extra, 'more call')} to see whether a function agrees with itself."]
-        if extra
-        else []
-    )
+def _on_method(tally: Tally) -> list[str]:
+    remarks = []
+    if tally.calls:
+        remarks.append(
+            "The check repeats calls on copies of their arguments, so it misses what a copy loses."
+        )
+    if extra := tally.calls - tally.repeated.total():
+        remarks.append(f"It made {plural(extra, 'more call')} to see whether a function agrees with itself.")
+    return remarks
 
 
 def _coverage(group: Group, tally: Tally) -> Coverage:

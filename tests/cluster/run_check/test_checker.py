@@ -74,6 +74,7 @@ def test_a_pass_says_how_many_of_how_many_calls_were_repeated(everywhere):
     assert isinstance(verdict, af.check.Verdict)
     assert repr(verdict) == "<Verdict ok: same results as a loop: repeated 20 of 30 calls; all agree>"
     assert verdict.facts == {"calls": 30, "repeated": 20, "different": [], "unknown": []}
+    assert "repeats calls on copies of their arguments" in str(verdict)
 
 
 @pytest.mark.slow

@@ -1,0 +1,147 @@
+"""A call that gets the node of a parsed page sees that page, as it does in a loop."""
+
+import pickle
+from typing import Any
+from xml.dom import minidom
+
+import pandas as pd
+import pytest
+from polling import SOON
+
+import agentflow as af
+from agentflow.objects.copying import CopyContext
+from agentflow.serialization.pickling import dumps
+
+bs4 = pytest.importorskip("bs4")
+etree = pytest.importorskip("lxml.etree")
+html = pytest.importorskip("lxml.html")
+objectify = pytest.importorskip("lxml.objectify")
+
+PRICES = ["0 EUR", "10 EUR", "20 EUR"]
+
+
+def markup(offers=3, step=10):
+    """Return a page whose headings differ only in their surroundings."""
+    return "<div>" + "".join(f"<h2>Item</h2><p>{step * n} EUR</p>" for n in range(offers)) + "</div>"
+
+
+def soup(offers=3, step=10, parser="html.parser"):
+    return bs4.BeautifulSoup(markup(offers, step), parser)
+
+
+def price(node):
+    if isinstance(node, bs4.PageElement):
+        return node.find_next("p").get_text()
+    return node.nextSibling.firstChild.data if isinstance(node, minidom.Node) else node.getnext().text
+
+
+def round_trip(value):
+    return pickle.loads(dumps(value))
+
+
+HEADINGS = {
+    "html.parser": lambda: soup().find_all("h2"),
+    "soup by lxml": lambda: soup(parser="lxml").find_all("h2"),
+    "texts": lambda: soup().find_all(string="Item"),
+    "objectify": lambda: objectify.fromstring(markup()).findall("h2"),
+    "minidom": lambda: minidom.parseString(markup()).getElementsByTagName("h2"),
+    "etree": lambda: etree.fromstring(markup()).findall("h2"),
+    "lxml.html": lambda: html.fromstring(markup()).findall("h2"),
+}
+UNPICKLABLE = ("etree", "lxml.html")
+
+
+@pytest.fixture
+def cluster():
+    with af.Cluster(masters=1, workers=1) as cluster:
+        yield cluster
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("kind", HEADINGS)
+def test_the_items_of_a_map_keep_their_page(cluster, kind):
+    assert cluster.map(price, HEADINGS[kind]()).result(timeout=SOON) == PRICES
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("executor", ["processes", "auto"])
+def test_in_a_process_they_keep_it_or_are_refused(cluster, executor):
+    for kind, headings in HEADINGS.items():
+        run = cluster.map(price, headings(), executor=executor)
+        if kind in UNPICKLABLE and executor == "processes":
+            assert "Element) cannot be pickled" in str(run.exception(SOON))
+        else:
+            assert run.result(timeout=SOON) == PRICES
+
+
+@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
+def test_a_result_keeps_its_page_for_the_next_task(cluster, executor):
+    heading = cluster.submit(lambda: soup(offers=300).find_all("h2")[2], executor=executor)
+    assert cluster.submit(price, heading, executor=executor).result(timeout=SOON) == "20 EUR"
+
+
+def test_a_node_is_shared_wherever_it_is_in_a_value_and_the_rest_is_copied():
+    class Offer(pytest.importorskip("pydantic").BaseModel):  # which has its own `__deepcopy__`
+        heading: Any
+        notes: list
+
+    heading = soup().h2
+    table = pd.DataFrame({"offer": [{"heading": heading}], "text": pd.Series([heading.string], dtype=object)})
+    offer = Offer(heading=heading, notes=[])
+    table_copy, offer_copy = (CopyContext().copy_all(each) for each in (table, offer))
+    assert table_copy.offer[0] is not table.offer[0]
+    assert table_copy.offer[0]["heading"] is heading
+    assert table_copy.text[0] is heading.string
+    assert offer_copy.heading is heading
+    assert offer_copy.notes is not offer.notes
+
+
+def test_a_whole_document_and_a_node_without_a_parent_are_copied():
+    for value in (soup(), soup().div.extract(), etree.fromstring(markup())):
+        assert CopyContext().copy_all(value) is not value
+
+
+def test_a_record_of_iterparse_may_be_cleared_after_its_submission(cluster, gate, tmp_path):
+    (path := tmp_path / "offers.xml").write_text(markup())
+    runs = []
+    for _, record in etree.iterparse(path, tag="p"):
+        runs.append(cluster.submit(lambda record, _: record.text, record, cluster.submit(gate.passed)))
+        record.clear()
+    gate.open()
+    assert [run.result(timeout=SOON) for run in runs] == PRICES
+
+
+@pytest.mark.parametrize("parser", ["html.parser", "lxml", "html5lib"])
+def test_the_pickle_of_a_long_and_edited_page_has_the_same_tree(parser):
+    pytest.importorskip(parser)
+    page = soup(offers=300, parser=parser)
+    page.h2["title"] = page.h2.string
+    page.h2.append("beside another text")
+    page.p.append(bs4.Comment("a comment"))
+    originals = list(page.descendants)
+    copies = round_trip(originals)
+    copied_page = copies[0].parent
+    assert copied_page is not page
+    assert str(copied_page) == str(page)
+    assert list(map(id, copied_page.descendants)) == list(map(id, copies))
+    assert list(map(type, copies)) == list(map(type, originals))
+    assert copied_page.select_one("p + h2").previous_sibling is copied_page.p
+    assert str(copied_page.new_tag("br")) == "<br/>"
+
+
+def test_nodes_that_are_pickled_one_by_one_share_one_copy_of_their_page():
+    first, second, _ = (round_trip(round_trip(heading)) for heading in soup().find_all("h2"))
+    assert first.find_next("h2") is second
+
+
+def test_they_share_neither_an_equal_page_nor_an_edited_one():
+    page = soup()
+    first = round_trip(page.p)
+    assert round_trip(soup().p) is not first
+    first.string = "sold out"
+    second = round_trip(page.p)
+    assert second.string == "0 EUR"
+    page.p["class"] = "new"
+    assert round_trip(page.p)["class"] == "new"
