@@ -10,9 +10,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.cluster.run_check.changes import Change, Changes
 from agentflow.cluster.run_check.closeness import Closeness
-from agentflow.cluster.run_check.comparison import Mismatch, compare
-from agentflow.cluster.run_check.findings import Cause, Finding, Names, Wording, with_cause
-from agentflow.cluster.run_check.outcomes import Outcomes, Raised, ReturnedCalls, Traces
+from agentflow.cluster.run_check.comparison import Absent, Mismatch
+from agentflow.cluster.run_check.findings import Cause, Finding, Names, Wording, step_texts, with_cause
+from agentflow.cluster.run_check.outcomes import Outcomes, Raised, ReturnedCalls, Traces, compare_outcomes
+from agentflow.cluster.run_check.places import Variation
 from agentflow.cluster.run_check.progress import CheckLine
 from agentflow.cluster.run_check.sampling import choose_sample
 from agentflow.cluster.run_check.survey import Function, GroupKey, Source, Survey, Target
@@ -24,6 +25,9 @@ from agentflow.objects.copying import CopyContext
 
 CONFIRMATIONS: Final = 3
 """How often the first differing call of a function is made again. One that returns a random truth value may repeat itself."""
+
+MAX_CONFIRMATIONS: Final = 10
+"""The same for the first doubtful call of a function that has skipped places, and so is more likely to be random."""
 
 OnProgress: TypeAlias = Callable[[int, int, float], None]
 """Is told before each call how many of how many calls are done, and the expected seconds of the next. It may raise."""
@@ -65,6 +69,19 @@ class _Chosen(NamedTuple):
     group: GroupKey
 
 
+class _Difference(NamedTuple):
+    """A call whose outcome in the run is not that of a loop."""
+
+    target: Target
+    group: GroupKey
+    change: Change
+    in_run: Any
+    here: Any
+    """Its outcome with its own copies of the arguments."""
+    in_loop: Any
+    """Its outcome with the arguments that earlier calls have had, or `ABSENT` if it shares none."""
+
+
 class _Judge:
     """Compares the outcomes of calls in the run with those here, and collects the `tally`. The checking thread owns it."""
 
@@ -75,6 +92,8 @@ class _Judge:
         self._wording = wording
         self._met: set[Function] = set()
         self._differences: collections.Counter[Function] = collections.Counter()
+        self._doubted: set[Function] = set()
+        """The functions that have had their `MAX_CONFIRMATIONS`."""
 
     def examine(self, target: Target, group: GroupKey, change: Change) -> None:
         """Repeat one call, and record whether it agrees with the run."""
@@ -99,19 +118,20 @@ class _Judge:
             self.tally.with_values.add(function)
         if group.source is Source.REUSE and type(here) is ReturnedCalls:
             return self._wording.reused_workflow(target, group)
-        mismatch = _compare_outcomes(in_run, here)
+        mismatch = compare_outcomes(in_run, here)
+        in_loop = Absent.ABSENT
         if mismatch is not None and follows_earlier:
-            is_clear = mismatch.closeness is not Closeness.UNCLEAR
-            cause = Cause.SHARED_ARGUMENT if is_clear else Cause.UNCLEAR
-            finding = self._wording.finding(target, group, cause, mismatch)
+            finding = self._on_shared_argument(target, group, mismatch)
+            in_loop = CopyContext().copy_all(here)
             here = self._call(target)  # with its own copies, as in the run
-            if (mismatch := _compare_outcomes(in_run, here)) is None:
-                return self._confirmed(target, group, here, finding) if is_clear else finding
+            if (mismatch := compare_outcomes(in_run, here)) is None:
+                if finding.cause is Cause.UNCLEAR:
+                    return finding
+                return self._confirmed(_Difference(target, group, change, in_run, here, in_loop), finding)
         if mismatch is None:
             # A counter or a generator may give the run's value once, by chance or because both began alike.
             has_state = before is not None and before != self._outcomes.traces(target)
-            unsteady = self._unsteadiness(target, here, 1) if has_state else None
-            return unsteady and self._wording.finding(target, group, Cause.UNSTEADY, unsteady)
+            return self._unsteadiness(target, group, Variation(here), 1) if has_state else None
         cause = _apparent_cause(mismatch, in_run, here, change)
         # It is worded at once, because the next call may modify the values that the mismatch refers to.
         finding = self._wording.finding(target, group, cause, mismatch, change)
@@ -119,38 +139,77 @@ class _Judge:
             return with_cause(finding, Cause.UNSTEADY_ELSEWHERE)
         # A function that draws numbers has also changed a variable, but what it needs is a seed.
         is_first_change = cause is Cause.CHANGED and not self._differences[function]
-        may_be_chance = cause in (Cause.SOURCE, Cause.MAY_HAVE_CHANGED) or is_first_change
-        return self._confirmed(target, group, here, finding) if may_be_chance else finding
+        may_be_skipped = cause is Cause.CHANGED and function in self.tally.skipped
+        if cause in (Cause.SOURCE, Cause.MAY_HAVE_CHANGED) or is_first_change or may_be_skipped:
+            return self._confirmed(_Difference(target, group, change, in_run, here, in_loop), finding)
+        return finding
 
-    def _confirmed(self, target: Target, group: GroupKey, here: Any, finding: Finding) -> Finding:
-        """Return the finding of a difference if the function agrees with itself, and else a finding of that."""
+    def _on_shared_argument(self, target: Target, group: GroupKey, mismatch: Mismatch) -> Finding:
+        cause = Cause.UNCLEAR if mismatch.closeness is Closeness.UNCLEAR else Cause.SHARED_ARGUMENT
+        return self._wording.finding(target, group, cause, mismatch)
+
+    def _confirmed(self, difference: _Difference, finding: Finding) -> Finding | None:
+        """Return the finding of a difference if the function agrees with itself, and else judge what is left."""
+        target, group = difference.target, difference.group
         times = 1 if self._differences[group.function] else CONFIRMATIONS
         self._differences[group.function] += 1
         # One call has been made, so a memo is filled and a seed is set. Only a generator or a counter moves on.
         before = self._outcomes.traces(target)
-        if unsteady := self._unsteadiness(target, here, times):
-            return self._wording.finding(target, group, Cause.UNSTEADY, unsteady)
-        cause = _cause_in_traces(before, self._outcomes.traces(target))
-        return finding if cause is None else with_cause(finding, cause)
+        variation = Variation(difference.here)
+        unsteady = self._unsteadiness(target, group, variation, times)
+        if cause := _cause_in_traces(before, self._outcomes.traces(target)):
+            return unsteady or with_cause(finding, cause)  # any place may then agree or differ by chance
+        if unsteady is None and group.function not in self.tally.skipped:
+            return finding
+        unsteady = self._find_places(difference, variation, times) or unsteady
+        if unsteady and not (variation.skipped and variation.has_rest):
+            return unsteady
+        return self._judge_rest(difference, variation)
 
-    def _unsteadiness(self, target: Target, here: Any, times: int) -> Mismatch | None:
-        """Make a call again, and return where its outcome is not the one that it has just had."""
-        earlier = CopyContext().copy_all(here)  # the function may return the same object each time
-        mismatches = (_compare_outcomes(earlier, self._call(target)) for _ in range(times))
-        return next(filter(None, mismatches), None)
+    def _find_places(self, difference: _Difference, variation: Variation, times: int) -> Finding | None:
+        """Repeat a call at least `times` in all, and more often while a place may have agreed with itself by chance."""
+        function = difference.group.function
+        limit = CONFIRMATIONS if function in self._doubted else MAX_CONFIRMATIONS
+        unsteady = None
+        while variation.repeats < limit and variation.has_rest:
+            if variation.repeats >= times:
+                mismatch = variation.compare_rest(difference.in_run, variation.result)
+                differs = mismatch is not None and mismatch.closeness is Closeness.DIFFERENT
+                if not (differs or variation.is_irregular):
+                    break
+                self._doubted.add(function)
+            unsteady = self._unsteadiness(difference.target, difference.group, variation, 1) or unsteady
+        return unsteady
+
+    def _judge_rest(self, difference: _Difference, variation: Variation) -> Finding | None:
+        """Record the places that are skipped, and compare the others with the run."""
+        target, group, change, in_run, here, in_loop = difference
+        self.tally.skipped.setdefault(group.function, {}).update(
+            dict.fromkeys(map(step_texts, variation.skipped))
+        )
+        if variation.is_irregular:
+            self.tally.irregular.add(group.function)
+        if mismatch := variation.compare_rest(in_run, variation.result):
+            cause = _apparent_cause(mismatch, in_run, here, change)
+            return self._wording.finding(target, group, cause, mismatch, change)
+        if in_loop is not Absent.ABSENT and (mismatch := variation.compare_rest(in_run, in_loop)):
+            return self._on_shared_argument(target, group, mismatch)
+        return None
+
+    def _unsteadiness(
+        self, target: Target, group: GroupKey, variation: Variation, times: int
+    ) -> Finding | None:
+        """Make a call again up to `times`, and return a finding as soon as its outcome is not the one that it first had."""
+        for _ in range(times):
+            if mismatch := variation.add(self._call(target)):
+                return self._wording.finding(target, group, Cause.UNSTEADY, mismatch)
+        return None
 
     def _call(self, target: Target, loop: Function | None = None) -> Any:
         self.before_call()
         outcome = self._outcomes.here(target, loop)
         self.tally.calls += 1
         return outcome
-
-
-def _compare_outcomes(first: Any, second: Any) -> Mismatch | None:
-    if Raised not in (type(first), type(second)):
-        return compare(first, second)
-    is_same = type(first) is type(second) and first == second
-    return None if is_same else Mismatch(Closeness.DIFFERENT, first, second)
 
 
 def _apparent_cause(mismatch: Mismatch, in_run: Any, here: Any, change: Change) -> Cause:

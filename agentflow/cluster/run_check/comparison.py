@@ -113,7 +113,7 @@ class _Comparison:
         if first is second:
             return None
         kind = type(first)
-        if kind is not type(second) and _kind_of(first) != _kind_of(second):
+        if kind is not type(second) and kind_of(first) != kind_of(second):
             return _different(first, second)
         if kind in _EXACT:
             return None if first == second else _different(first, second)
@@ -177,7 +177,7 @@ class _Comparison:
             return _unclear(first, second, "charts are not compared")
         if any(is_local(base.__module__) and _is_native(base) for base in kind.__mro__):
             return _unclear(first, second, f"the state of {a_kind(first)} cannot be read")
-        if all(is_local(base.__module__) or base.__module__ in _WITHOUT_STATE for base in kind.__mro__[:-1]):
+        if has_only_attributes(kind):
             return self._of_attributes(first, second)
         return self._of_library_objects(first, second)
 
@@ -250,7 +250,7 @@ class _Comparison:
     # --- Objects --------------------------------------------------------------------------------------------
 
     def _of_attributes(self, first: Any, second: Any) -> Mismatch | None:
-        return self._of_mappings(_attributes_of(first), _attributes_of(second), ".{}")
+        return self._of_mappings(attributes_of(first), attributes_of(second), ".{}")
 
     def _of_functions(self, first: types.FunctionType, second: types.FunctionType) -> Mismatch | None:
         if first.__code__ != second.__code__:
@@ -421,7 +421,7 @@ def _extra_item(first: Any, second: Any) -> Mismatch | None:
     return None
 
 
-def _kind_of(value: Any) -> str:
+def kind_of(value: Any) -> str:
     """Name a value's class. A stored run may have its own copy of a class, and some classes only say how data is held."""
     kind = type(value)
     if is_a(value, "pandas", "Index"):
@@ -434,6 +434,14 @@ def _kind_of(value: Any) -> str:
 
 def _name_of(kind: type) -> str:
     return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def has_only_attributes(kind: type) -> bool:
+    """Return whether a class and its bases are the user's own, so that `attributes_of` returns all of its state."""
+    return all(
+        base.__module__ in _WITHOUT_STATE or (is_local(base.__module__) and not _is_native(base))
+        for base in kind.__mro__[:-1]
+    )
 
 
 def _is_native(kind: type) -> bool:
@@ -450,7 +458,7 @@ def _added_to(array: Any) -> dict[str, Any]:
     return {} if is_a(array, "numpy", "memmap") else getattr(array, "__dict__", {})
 
 
-def _attributes_of(value: Any) -> dict[str, Any]:
+def attributes_of(value: Any) -> dict[str, Any]:
     """Return the `__dict__` and the slots of an object, however its class pickles it."""
     state: Any = object.__getstate__(value)
     named, slots = state if type(state) is tuple else (state, None)
@@ -460,7 +468,7 @@ def _attributes_of(value: Any) -> dict[str, Any]:
 def _public_state(value: Any, parts: tuple[Any, ...]) -> dict[str, Any]:
     """Return the attributes that a user reads, such as the `coef_` of a model."""
     if is_local(type(value).__module__):
-        state = _attributes_of(value)
+        state = attributes_of(value)
     else:
         state = next((part for part in parts if type(part) is dict), {})
     if isinstance(value, BaseException):

@@ -36,6 +36,8 @@ class Cause(enum.Enum):
     """Two calls here have differed."""
     UNSTEADY_ELSEWHERE = enum.auto()
     """They have for another input of the function."""
+    PARTLY_UNSTEADY = enum.auto()
+    """The function has skipped places, and the difference is in one of those or is too rare to rule out chance."""
     DRAWS = enum.auto()
     KEEPS_STATE = enum.auto()
     CHANGED = enum.auto()
@@ -67,6 +69,8 @@ class Finding(NamedTuple):
     headline: str
     values: tuple[tuple[str, str], ...]
     advice: str
+    place: tuple[str, ...] = ()
+    """The steps from the result to the difference."""
 
     def lines(self) -> list[str]:
         """Format it as text."""
@@ -119,6 +123,7 @@ _ADVICE: Final = {
     ),
     Cause.UNSTEADY: f"So the run cannot be compared with a loop. {_SEED}",
     Cause.UNSTEADY_ELSEWHERE: f"That may be chance, since the function disagrees with itself on another input. {_SEED}",
+    Cause.PARTLY_UNSTEADY: f"That may be chance, since the function disagrees with itself in some places. {_SEED}",
     Cause.DRAWS: "That may be chance, since it draws random numbers without a seed. Submit it with task_seed=1.",
     Cause.KEEPS_STATE: (
         f"That may depend on the calls before it, since each one changes a variable. {_OWN_STATE}"
@@ -143,7 +148,8 @@ class Wording:
     ) -> Finding:
         """Word a mismatch between the run and a call here, or for `Cause.UNSTEADY` between two calls here."""
         first, second, excerpt = _texts(mismatch)
-        place = shorten("".join(map(_step_text, mismatch.place)) + excerpt, PLACE_CHARS, keep_end=True)
+        steps = step_texts(mismatch.place)
+        place = shorten("".join(steps) + excerpt, PLACE_CHARS, keep_end=True)
         where = f" at result{place}" if place else ""
         call = self._call_text(target)
         if cause is Cause.UNSTEADY:
@@ -155,7 +161,7 @@ class Wording:
             labels = f"the run, {self._origin(target, group)}", "repeated here"
         advice = self._advice(target, group, cause, mismatch, change or Change())
         values = tuple(zip(labels, (first, second), strict=True))
-        return Finding(group, cause, self._run.ids[target.task], headline, values, advice)
+        return Finding(group, cause, self._run.ids[target.task], headline, values, advice, steps)
 
     def unavailable(self, target: Target, group: GroupKey, error: Exception) -> Finding:
         """Word the reason why a result or an input could not be read."""
@@ -225,6 +231,11 @@ class Wording:
 def with_cause(finding: Finding, cause: Cause) -> Finding:
     """Return the finding of a difference, with a cause other than its source."""
     return finding._replace(cause=cause, advice=_ADVICE[cause])
+
+
+def step_texts(place: tuple[Step, ...]) -> tuple[str, ...]:
+    """Format each step of a place."""
+    return tuple(map(_step_text, place))
 
 
 def _step_text(step: Step) -> str:

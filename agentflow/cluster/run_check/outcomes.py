@@ -16,7 +16,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agentflow.cluster.freeing.freed import call_here
-from agentflow.cluster.run_check.comparison import without_addresses
+from agentflow.cluster.run_check.closeness import Closeness
+from agentflow.cluster.run_check.comparison import Mismatch, compare, without_addresses
 from agentflow.cluster.run_check.shared_arguments import BoundCall, SharedArguments
 from agentflow.cluster.run_check.survey import Function, GroupKey, Survey, Target
 from agentflow.cluster.runs.raised_errors import stored_error
@@ -186,6 +187,14 @@ class Outcomes:
         # A client that the run's calls have used belongs to the loop that they shared.
         is_capped = self._survey.state.option(attempt.order.task).cap is not None
         return on_common_loop(lambda: value) if is_capped or uses_async_objects(attempt.call) else value
+
+
+def compare_outcomes(first: Any, second: Any) -> Mismatch | None:
+    """Compare two outcomes. An error is compared as a whole."""
+    if Raised not in (type(first), type(second)):
+        return compare(first, second)
+    is_same = type(first) is type(second) and first == second
+    return None if is_same else Mismatch(Closeness.DIFFERENT, first, second)
 
 
 def _raised_from(text: str) -> Raised:

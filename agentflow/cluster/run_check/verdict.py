@@ -6,15 +6,19 @@ import collections
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from agentflow._util.text import plural
+from agentflow._util.text import plural, shorten
 from agentflow.check.verdict import Outcome, Verdict
-from agentflow.cluster.run_check.findings import Cause, Finding, with_cause
+from agentflow.cluster.run_check.findings import PLACE_CHARS, Cause, Finding, with_cause
 from agentflow.cluster.run_check.survey import Function, Gap, Group, GroupKey, Survey
 
 PROMISE: Final = "same results as a loop"
 
 EXAMPLES: Final = 5
 LISTED_GROUPS: Final = 10
+LISTED_PLACES: Final = 8
+
+CONVINCING_CALLS: Final = 3
+"""A function with skipped places may be random in others too. So many calls that differ in one place rule that out."""
 
 _BY_CHANCE: Final = (Cause.UNSTEADY, Cause.DRAWS, Cause.KEEPS_STATE)
 """A function with one of these findings may differ from the run by chance on any input."""
@@ -69,6 +73,10 @@ class Tally:
     chosen: set[GroupKey] = field(default_factory=set)
     findings: list[Finding] = field(default_factory=list)
     unsteady: set[Function] = field(default_factory=set)
+    skipped: dict[Function, dict[tuple[str, ...], None]] = field(default_factory=dict)
+    """The places where a function has disagreed with itself, if the rest of its result could be compared."""
+    irregular: set[Function] = field(default_factory=set)
+    """The functions that have done so in only some of the repeats of a call."""
     with_values: set[Function] = field(default_factory=set)
     """The functions that have had an outcome other than None."""
     remarks: dict[str, None] = field(default_factory=dict)
@@ -84,7 +92,7 @@ class Tally:
 
 def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
     """Return the verdict on a run after its chosen calls were examined."""
-    findings = [_in_hindsight(finding, tally) for finding in tally.findings]
+    findings = _in_hindsight(tally)
     different = [finding for finding in findings if finding.cause.is_violation]
     unknown = [finding for finding in findings if not finding.cause.is_violation]
     omissions = _omissions(survey, tally)
@@ -101,9 +109,11 @@ def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
     else:
         outcome = Outcome.OK
         result = "it agrees" if repeated == 1 else "all agree"
+        if tally.skipped:
+            result += ", apart from the skipped places"
     summary = f"repeated {repeated:,} of {plural(survey.total, 'call')}; {result}"
     examples = _examples([*different, *unknown])
-    remarks = (*omissions[:EXAMPLES], *tally.remarks, *_on_method(tally))
+    remarks = (*omissions[:EXAMPLES], *_on_skipped(tally), *tally.remarks, *_on_method(tally))
     coverage = tuple(_coverage(group, tally) for group in survey.groups)
     paragraphs = ["\n".join(example.lines()) for example in examples]
     paragraphs.append("\n".join([*remarks, *_coverage_lines(coverage)]))
@@ -124,10 +134,35 @@ def verdict_of(survey: Survey, tally: Tally) -> RunVerdict:
     )
 
 
-def _in_hindsight(finding: Finding, tally: Tally) -> Finding:
-    """Withdraw a difference if its function was found to be unsteady on a later input."""
-    is_withdrawn = finding.cause.is_violation and finding.group.function in tally.unsteady
-    return with_cause(finding, Cause.UNSTEADY_ELSEWHERE) if is_withdrawn else finding
+def _in_hindsight(tally: Tally) -> list[Finding]:
+    """Return the findings, without blaming the run for a difference that the other calls show may be chance."""
+    places = collections.Counter(
+        (each.group, each.place) for each in tally.findings if each.cause.is_violation
+    )
+    findings = []
+    for finding in tally.findings:
+        function = finding.group.function
+        if finding.cause.is_violation and function in tally.unsteady:
+            findings.append(with_cause(finding, Cause.UNSTEADY_ELSEWHERE))
+        elif finding.cause.is_violation and _may_be_chance(
+            finding, places[finding.group, finding.place], tally
+        ):
+            findings.append(with_cause(finding, Cause.PARTLY_UNSTEADY))
+        else:
+            findings.append(finding)
+    return findings
+
+
+def _may_be_chance(finding: Finding, calls: int, tally: Tally) -> bool:
+    """Return whether a function's skipped places cast doubt on a difference that this many calls have in one place."""
+    function = finding.group.function
+    if function not in tally.skipped:
+        return False
+    if any(finding.place[: len(place)] == place for place in tally.skipped[function]):
+        return True  # a rounded timing may be equal in all repeats of one call
+    is_majority = 2 * calls > tally.repeated[finding.group]
+    is_convincing = calls >= CONVINCING_CALLS or (is_majority and function not in tally.irregular)
+    return not is_convincing
 
 
 def _examples(findings: list[Finding]) -> tuple[Finding, ...]:
@@ -161,6 +196,17 @@ def _omissions(survey: Survey, tally: Tally) -> list[str]:
             "what they compute."
         )
     return found
+
+
+def _on_skipped(tally: Tally) -> list[str]:
+    remarks = []
+    for function, places in tally.skipped.items():
+        texts = [f"result{shorten(''.join(place), PLACE_CHARS, keep_end=True)}" for place in places]
+        listed = ", ".join(texts[:LISTED_PLACES])
+        if len(texts) > LISTED_PLACES:
+            listed += f" and {len(texts) - LISTED_PLACES:,} more"
+        remarks.append(f"Skipped, because {function.name}() disagrees with itself there: {listed}.")
+    return remarks
 
 
 def _on_method(tally: Tally) -> list[str]:
