@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable
-from types import ModuleType
+from collections.abc import Callable, Iterator
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow._util.live_handles import LiveHandle
@@ -24,7 +24,8 @@ from agentflow._util.text import a_kind
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.engines.dask_tasks import DaskData, DaskNode
 from agentflow.execution.engines.future_arguments import FutureArgument, future_types
-from agentflow.introspection.attributes import lost_attributes, own_attributes
+from agentflow.introspection.attributes import is_library_class, lost_attributes, own_attributes
+from agentflow.introspection.code_reading import reading_of
 from agentflow.objects.arrays import is_file
 from agentflow.objects.copying import is_pickled_by_library, parts_of, reduces_as
 from agentflow.serialization.pickling import dumps, unpack
@@ -53,7 +54,8 @@ class CopyCheck:
     ----------
     is_strict : bool
         Whether an object with an incomplete pickle is a culprit. That is so for `executor="auto"`, which can stay on
-        threads. A user who has asked for processes gets them, with a warning.
+        threads. A user who has asked for processes gets them, with a warning if a subclass of theirs loses what
+        they have added.
 
     Attributes
     ----------
@@ -88,8 +90,10 @@ class CopyCheck:
             return a_kind(obj)
         if not self._has_own_pickling(kind):
             return ""
-        if not (self._is_strict or is_pickled_by_library(kind)):
-            return ""  # the user has written the class's pickling, and has asked for processes
+        # Whoever has written a class's pickling knows its attributes, but not those that a subclass adds.
+        inherits_pickling = not is_library_class(kind) and is_pickled_by_library(kind)
+        if not (self._is_strict or inherits_pickling):
+            return ""
         lost = self._lost_attribute(obj)
         if not lost:
             return ""
@@ -114,7 +118,22 @@ class CopyCheck:
         # The state lacks some attributes, but the constructor or `__setstate__` may create them again.
         copy = unpack(dumps(obj))
         lost = lost_attributes(obj, kept=own_attributes(copy))
+        if not self._is_strict:
+            lost = [name for name in lost if not _belongs_to_library(type(obj), name)]
         return lost[0] if lost else ""
+
+
+def _belongs_to_library(kind: type, name: str) -> bool:
+    """Return whether only a library's bases of a class mention an attribute, and so have left it out on purpose."""
+    mentioning = [base for base in kind.__mro__ if any(name in names for names in _names_in_methods(base))]
+    return bool(mentioning) and all(map(is_library_class, mentioning))
+
+
+def _names_in_methods(kind: type) -> Iterator[frozenset[str]]:
+    for member in vars(kind).values():
+        method = member.fget if isinstance(member, property) else member
+        if isinstance(method, FunctionType):
+            yield reading_of(method.__code__).names
 
 
 def _is_process_bound(kind: type) -> bool:

@@ -98,12 +98,33 @@ def test_a_global_whose_pickle_drops_attributes_is_not_copied(notebook, auto, na
     assert "whose pickle lacks its attribute" in str(run.explain())
 
 
-@pytest.mark.parametrize("call", ["lambda _: shop.verify, [1]", "lambda each: each.verify, [patched]"])
-def test_processes_that_the_user_asks_for_get_such_an_object_with_a_warning(notebook, threads, call):
+@pytest.mark.parametrize("call", ["lambda _: shop.verify, [1]", "lambda each: each.verify, [shop]"])
+def test_processes_that_the_user_asks_for_get_such_a_subclass_with_a_warning(notebook, threads, call):
     notebook.run(SESSIONS + f"\n    call = {call}")
-    with pytest.warns(SuspectResults, match="whose pickle lacks its attribute `_?region`.*executor=.threads"):
+    with pytest.warns(SuspectResults, match="whose pickle lacks its attribute `_region`.*executor=.threads"):
         run = threads.map(*notebook.call, executor="processes")
     assert run.result(timeout=SOON) == [True]
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("opener", ["Image.open", "Photo"])
+def test_what_a_library_leaves_out_of_its_own_attributes_gets_no_warning(notebook, threads, opener):
+    notebook.run(f"""
+        import io
+        from PIL import Image, PngImagePlugin
+        class Photo(PngImagePlugin.PngImageFile): pass
+        Image.new("L", (2, 2), 7).save(file := io.BytesIO(), "png")
+        photo = {opener}(io.BytesIO(file.getvalue()))
+        def brightness(image): return image.getpixel((0, 0))
+    """)
+    run = threads.submit(notebook.brightness, notebook.photo, executor="processes")
+    assert run.result(timeout=SOON) == 7
+    if opener == "Photo":
+        notebook.photo.caption = "added by the program"
+        with pytest.warns(SuspectResults, match="lacks its attribute `caption`"):
+            threads.submit(notebook.brightness, notebook.photo, executor="processes").wait(SOON)
 
 
 @pytest.mark.filterwarnings("error")
