@@ -2,7 +2,9 @@
 
 import contextlib
 import multiprocessing
+import pickle
 import random
+import threading
 from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
@@ -10,8 +12,12 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.core.scheduling import Call
 from agentflow.execution.placement.blobs import Blobs, read_blob
+from agentflow.execution.placement.contents import CallContents
+from agentflow.execution.placement.snapshot import Snapshot
 from agentflow.objects.scratch import Scratch
+from agentflow.serialization.constants import Constants
 
 SWEEP = """
     import dataclasses, functools
@@ -273,3 +279,62 @@ def test_two_bound_methods_of_one_object_see_the_global_that_it_holds(notebook, 
     assert [has_the_global for _, has_the_global, _ in threads.submit(flow).result(timeout=SOON)] == [
         True
     ] * 2
+
+
+OWN_PICKLING = {
+    "getstate": """
+        class Model:
+            def __init__(self, number, table):
+                self.number, self.table = number, table
+            def __getstate__(self):
+                return {name: value for name, value in vars(self).items() if name != "lock"}
+    """,
+    "reduce": """
+        class Model:
+            def __init__(self, number, table):
+                self.number, self.table = number, table
+            def __reduce__(self):
+                return type(self), (self.number, self.table)
+    """,
+    "sklearn": """
+        from sklearn.base import BaseEstimator
+        class Model(BaseEstimator):
+            def __init__(self, number, table):
+                self.number, self.table = number, table
+    """,
+    "pydantic": """
+        import pydantic
+        class Model(pydantic.BaseModel):
+            number: int
+            table: object
+    """,
+}
+
+
+@pytest.mark.parametrize(
+    "kind", ["getstate", "reduce", "pydantic", pytest.param("sklearn", marks=pytest.mark.slow)]
+)
+def test_objects_with_their_own_pickling_borrow_the_table_that_they_share(notebook, kind):
+    if kind in ("sklearn", "pydantic"):
+        pytest.importorskip(kind)
+    notebook.run(OWN_PICKLING[kind])
+    notebook.run("""
+        class Scorer(Model):
+            def score(self): return self.number, self.table
+        table = {f"word{n}": n for n in range(5000)}
+        methods = [Scorer(number=number, table=table).score for number in range(10)]
+    """)
+    if kind == "getstate":
+        lock = threading.Lock()  # they share it too, but leave it out of their pickles
+        for method in notebook.methods:
+            method.__self__.lock = lock
+    contents = CallContents(is_strict=False)
+    contents.add_calls([Call(method) for method in notebook.methods])
+    snapshot = Snapshot(contents, Constants(), Blobs(lambda: "unused"), is_kept=False)
+    assert snapshot.size_bytes < 2 * len(pickle.dumps(notebook.table))
+    copy = snapshot.load()
+    assert not any(hasattr(obj, "number") or hasattr(obj, "__self__") for obj in copy.objects)
+    numbers, tables = zip(*(snapshot.copy_of(method, copy)() for method in notebook.methods), strict=True)
+    assert numbers == tuple(range(10))
+    assert tables[0] == notebook.table
+    assert all(table is tables[0] for table in tables)
