@@ -62,6 +62,12 @@ def _is_streamed(node: Any) -> bool:
     return is_lxml and is_a(node.getroottree().parser, "lxml.etree", "XMLPullParser", "HTMLPullParser")
 
 
+def is_pickled_as_position(value: Any) -> bool:
+    """Return whether `Documents` must reduce a value. A tag without a parent counts, or its children would get another."""
+    is_tag = "bs4" in sys.modules and is_a(value, "bs4", "Tag")
+    return not is_a(value, "bs4", "BeautifulSoup") if is_tag else has_document(value)
+
+
 class Documents:
     """Reduces the nodes that one pickler meets, so that its pickle has each document once. That pickler owns it."""
 
@@ -70,7 +76,7 @@ class Documents:
         """By the `id` of a node. The `_Nodes` keep the nodes alive."""
 
     def reduce(self, node: Any) -> tuple[Any, ...]:
-        """Return the reduction of a node that `has_document`."""
+        """Return the reduction of a node that `is_pickled_as_position`."""
         if id(node) not in self._places:
             root = root_of(node)
             document = _SoupNodes(root) if is_a(root, "bs4", "PageElement") else _LxmlNodes(root)
@@ -155,6 +161,8 @@ def _fill_nodes(nodes: list[Any], state: tuple[bytes, _Flat]) -> None:
     """
     origin, flat = state
     _link(nodes, flat)
+    if not is_a(nodes[0], "bs4", "BeautifulSoup"):
+        return  # the value may be this root itself, of which each reader needs its own copy
     if (earlier := _copies.get(origin)) is not None:
         known = _descend(earlier)
         if _outline(known) == _outline(nodes) and _flatten(known) == flat:

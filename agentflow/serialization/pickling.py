@@ -35,7 +35,7 @@ from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_impor
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
-from agentflow.serialization.documents import Documents, has_document
+from agentflow.serialization.documents import Documents, is_pickled_as_position
 from agentflow.serialization.memo_tokens import memo_token
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
 from agentflow.serialization.numpy_nan import dump_all
@@ -189,7 +189,7 @@ def _pickler() -> Any:
                 return global_generator, (module,)
             if weights := reduce_weights(obj):
                 return weights
-            if has_document(obj):
+            if is_pickled_as_position(obj):
                 return self.documents.reduce(obj)
             if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
                 return reduce_exception(obj)

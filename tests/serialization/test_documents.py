@@ -131,6 +131,13 @@ def test_the_pickle_of_a_long_and_edited_page_has_the_same_tree(parser):
     assert str(copied_page.new_tag("br")) == "<br/>"
 
 
+def test_each_copy_of_a_tag_without_a_parent_is_the_parent_of_its_own_children():
+    tag = soup(offers=1).div.extract()
+    first, second = round_trip(tag), round_trip(tag)
+    first.p.decompose()
+    assert (str(first), str(second)) == ("<div><h2>Item</h2></div>", str(tag))
+
+
 def test_nodes_that_are_pickled_one_by_one_share_one_copy_of_their_page():
     first, second, _ = (round_trip(round_trip(heading)) for heading in soup().find_all("h2"))
     assert first.find_next("h2") is second
