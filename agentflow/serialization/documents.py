@@ -39,11 +39,25 @@ def has_document(value: Any) -> bool:
     return _parent_of(value) is not None and not _is_streamed(value)
 
 
+def is_node(value: Any) -> bool:
+    """Return whether a value is a whole document or a part of one."""
+    return is_a(value, "bs4", "PageElement") or is_a(value, "lxml.etree", "_Element")
+
+
 def root_of(node: Any) -> Any:
     """Return the outermost node around a node."""
     while (parent := _parent_of(node)) is not None:
         node = parent
     return node
+
+
+def path_to(node: Any) -> tuple[int, ...]:
+    """Return the index of a node among its parent's children, then that of the parent, and so on."""
+    indexes = []
+    while (parent := _parent_of(node)) is not None:
+        indexes.append(parent.index(node))  # both libraries search by identity
+        node = parent
+    return tuple(indexes)
 
 
 def _parent_of(value: Any) -> Any:

@@ -152,3 +152,41 @@ def test_they_share_neither_an_equal_page_nor_an_edited_one():
     assert second.string == "0 EUR"
     page.p["class"] = "new"
     assert round_trip(page.p)["class"] == "new"
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(
+    "find",
+    [
+        lambda step: soup(300, step).find_all("h2")[:3],
+        lambda step: soup(300, step).find_all(string="Item")[:3],
+        lambda step: objectify.fromstring(markup(300, step)).findall("h2")[:3],
+    ],
+    ids=["tags", "texts", "objectify"],
+)
+def test_the_cache_knows_a_node_by_its_page_and_its_place(find, tmp_path):
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cluster:
+        assert cluster.map(price, find(10)).result(timeout=SOON) == PRICES
+        again = cluster.map(price, find(10)[::-1])
+        assert again.result(timeout=SOON) == PRICES[::-1]
+        assert again.frames.attempts().empty
+        assert cluster.map(price, find(1)).result(timeout=SOON) == ["0 EUR", "1 EUR", "2 EUR"]
+
+
+@pytest.mark.filterwarnings("ignore:.*reuse")
+@pytest.mark.parametrize(
+    "offers", [3, pytest.param(200, marks=pytest.mark.slow)]
+)  # the hashing of many arguments is deferred
+def test_reuse_is_not_misled_by_an_edit_of_the_page(cluster, offers):
+    page = soup(offers)
+    earlier = cluster.map(price, list(page.find_all("h2"))).wait()
+    page.div.insert(0, page.find_all("h2")[-1])
+    for page_now in (page, soup(offers)):
+        headings = list(page_now.find_all("h2"))
+        assert cluster.map(price, headings, reuse=earlier).result(timeout=SOON) == list(map(price, headings))
+
+
+def test_a_check_does_not_blame_the_run_for_what_its_calls_have_removed_from_the_page(cluster):
+    assert cluster.map(price, soup().find_all("h2")).check()
+    run = cluster.map(lambda tag: [each.extract().text for each in tag.find_all("p")], [soup().div])
+    assert run.check().outcome == "unknown"

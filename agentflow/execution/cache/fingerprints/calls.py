@@ -36,6 +36,7 @@ from agentflow.execution.cache.fingerprints.query_variables import variables_nam
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, flat_digest, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
 from agentflow.introspection.bytecode import unknown_opcodes
+from agentflow.serialization.documents import has_document, is_node, root_of
 
 CODE_BYTES: Final = 256 << 10
 """The most data that a submission without `reuse=` hashes for one function."""
@@ -278,7 +279,7 @@ class Fingerprinter:
             try:
                 mark = kind, hashed.digest_of(code), ""
             except Incomparable as error:
-                mark = kind, b"", error.reason("its function")
+                mark = kind, b"", error.reason("a parsed document" if is_node(code) else "its function")
             known = self._code[id(code)] = code, mark, hashed
             self._has_met_client |= hashed.has_filtered_client
             self.may_have_extras |= hashed.may_have_extras
@@ -435,6 +436,8 @@ def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
                 installed.add(name.encode())
             else:
                 yield current
+        elif has_document(current):
+            yield root_of(current)
         elif kind is types.MethodType:
             inside = (current.__func__,)
         # A Dask future leads to all of its client.
@@ -457,7 +460,7 @@ def _strings_in(value: Any) -> list[str]:
             id(item): item
             for item in level
             if type(item) not in WITHOUT_CODE and id(item) not in seen and not is_code(item)
-            if library_of(type(item)) not in ("numpy", "pandas")
+            if library_of(type(item)) not in ("numpy", "pandas") and not has_document(item)
         }
         seen.update(holders)
         level = gc.get_referents(*holders.values())

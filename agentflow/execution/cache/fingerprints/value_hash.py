@@ -46,6 +46,7 @@ from agentflow.execution.cache.fingerprints.value_parts import (
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import SCALARS
 from agentflow.objects.copying import CopyContext
+from agentflow.serialization.documents import has_document, path_to, root_of
 
 _HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})
@@ -351,12 +352,12 @@ def is_code(value: Any) -> bool:
     """Return whether an argument counts as code, which is hashed at submission with everything that it reaches.
 
     Partials and the methods of arrays and tables do not count, since they are copied with the arguments.
-    Nor do the class methods of libraries.
+    Nor do the class methods of libraries, or the nodes of a document, although those of Beautiful Soup are callable.
     """
     kind = type(value)
     if kind is types.FunctionType:
         return True
-    if kind is functools.partial or kind is TaskHandle:
+    if kind is functools.partial or kind is TaskHandle or has_document(value):
         return False
     if issubclass(kind, METHODS):
         owner = value.__self__
@@ -372,7 +373,7 @@ class ArgumentHash(ValueHash):
     Attributes
     ----------
     code : dict
-        The parts for which `is_code` is true and their serial numbers, by `id`.
+        The parts for which `is_code` is true, and the documents of nodes, with their serial numbers, by `id`.
     """
 
     def __init__(self, budget: Budget) -> None:
@@ -391,7 +392,7 @@ class ArgumentHash(ValueHash):
             # An empty view shows whether an array is file-backed.
             probe = value.array[None][:0] if is_array else value
             may_be_shared = is_local(copier.__module__) if copier else context.copy_all(probe) is probe
-            if may_be_shared:
+            if may_be_shared or has_document(value):
                 kind = "an array in a file" if is_array else a_kind(value)
                 raise Incomparable(
                     f"{kind} is shared with the task, and was not hashed when the earlier run was submitted",
@@ -405,8 +406,9 @@ class ArgumentHash(ValueHash):
         elif callable(value) and (name := installed_name(value)):
             self.write_installed(name)
         elif is_code(value):
-            number, _ = self.code.setdefault(id(value), (len(self.code), value))
-            self.write(b"code", ascii((number, _name_of(value))).encode())
+            self._add_code(value)
+        elif has_document(value):
+            self._add_node(value)
         elif type(value) is object:
             raise Incomparable("a bare object() has nothing but its identity", "use None or an enum member")
         elif isinstance(value, enum.Enum):  # its attributes are hashed with its class
@@ -416,6 +418,19 @@ class ArgumentHash(ValueHash):
             if id(value) not in self.seen and has_identity(value):
                 self._objects.append(value)
             self.add_object(value)
+
+    def _add_code(self, code: Any) -> None:
+        number, _ = self.code.setdefault(id(code), (len(self.code), code))
+        self.write(b"code", ascii((number, _name_of(code))).encode())
+
+    def _add_node(self, node: Any) -> None:
+        """Add a node as its place. Tasks share its document, so that is hashed like code: at submission, and once for all."""
+        self._objects.append(node)
+        self._add_code(root_of(node))
+        # A document is hashed as markup, which does not show where one text ends and the next begins.
+        text = str.__str__(node) if isinstance(node, str) else None
+        self.write(b"node")
+        self.add((path_to(node), text))
 
     def _add_array(self, array: Any) -> None:
         self._objects.append(ArrayData(array))
