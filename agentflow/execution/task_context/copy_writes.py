@@ -30,7 +30,7 @@ from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.global_generators import is_own_generator
 from agentflow.introspection.global_names import loaded_globals
 from agentflow.introspection.parameter_writes import writes_to
-from agentflow.introspection.reach import ABSENT
+from agentflow.introspection.reach import ABSENT, Links, parts_of
 from agentflow.objects.container_writes import change_container
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import CHANGED_COPY
@@ -218,7 +218,7 @@ class CopyWatch:
         facts = f"{function} writes to {' and '.join(names)}, but the calls have copies, so yours {verb} unchanged"
         values = [variable.read() for variable in changed]
         read = {name for fn in self._reached.functions for name in loaded_globals(fn.__code__)}
-        if any(map(is_own_generator, values)):
+        if any(map(_has_generator, values)):
             advice = (
                 ", and the copies of a seeded generator draw the same numbers. Pass each call its own seed"
             )
@@ -247,7 +247,13 @@ def _is_unset(variable: Variable) -> bool:
 
 def _is_private_set_up(variable: Variable) -> bool:
     # Whatever its name is, a generator that every process has seeded alike gives wrong statistics.
-    return variable.is_imported and variable.name.startswith("_") and not is_own_generator(variable.read())
+    return variable.is_imported and variable.name.startswith("_") and not _has_generator(variable.read())
+
+
+def _has_generator(value: Any) -> bool:
+    """Return whether a value is a random generator, a method of one, or an object with one among its attributes."""
+    parts = [part.value for part in parts_of(value, Links({"owner", "attribute"}))]
+    return any(map(is_own_generator, [value, *parts]))
 
 
 def _is_counter(variable: Variable, read: set[str]) -> bool:

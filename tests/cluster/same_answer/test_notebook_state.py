@@ -195,7 +195,7 @@ def test_a_generator_of_the_function_is_shared_by_threads_and_warned_of_elsewher
     if way.kind == "threads":
         assert len(set(way.map(draw, [0] * 5))) == 5
     else:
-        with pytest.warns(UserWarning, match="writes to .* a random generator or a counter repeat"):
+        with pytest.warns(UserWarning, match="writes to .* generator draw the same numbers"):
             way.map(draw, [0] * 5)
 
 
