@@ -40,11 +40,16 @@ def assigned_globals(code: types.CodeType, *, nested: bool = True) -> tuple[str,
 
 
 @functools.lru_cache(maxsize=1024)
+def assigned_attributes(code: types.CodeType) -> frozenset[str]:
+    """Return the names of the attributes that code assigns, on whatever objects."""
+    return frozenset(step.argval for step in all_instructions(code) if step.opname == "STORE_ATTR")
+
+
+@functools.lru_cache(maxsize=1024)
 def reassigned_attributes(code: types.CodeType) -> frozenset[str]:
-    """Return the names of the attributes that code both reads and assigns, on whatever objects."""
-    steps = list(all_instructions(code))
-    assigned = {step.argval for step in steps if step.opname == "STORE_ATTR"}
-    return frozenset(step.argval for step in steps if step.opname == "LOAD_ATTR" and step.argval in assigned)
+    """Return those of the `assigned_attributes` that code also reads."""
+    read = (step.argval for step in all_instructions(code) if step.opname == "LOAD_ATTR")
+    return assigned_attributes(code).intersection(read)
 
 
 def attribute_names(code: types.CodeType) -> set[str]:

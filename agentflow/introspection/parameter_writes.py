@@ -65,6 +65,19 @@ def writes_to(code: CodeType, name: str) -> frozenset[Write]:
     return frozenset(filter(None, found))
 
 
+@functools.lru_cache(1024)
+def writes_first(code: CodeType, name: str) -> bool:
+    """Return whether code writes to a global or an attribute before it reads it."""
+    steps = instructions(code)
+    for at, step in enumerate(steps):
+        if step.argval == name and step.opname in ("STORE_GLOBAL", "STORE_ATTR"):
+            return True
+        if step.argval == name and step.opname in ("LOAD_GLOBAL", "LOAD_ATTR"):
+            write = _write_in(steps[at + 1 :])
+            return write is not None and write.operation not in ("setdefault", _IN_PLACE_OPERATOR)
+    return False
+
+
 def _write_in(steps: Sequence[Instruction]) -> Write | None:
     """Return how these instructions write to the value on top of the stack, or None if they may read it."""
     above, is_nested = 0, False

@@ -190,3 +190,7 @@ def test_a_check_does_not_blame_the_run_for_what_its_calls_have_removed_from_the
     assert cluster.map(price, soup().find_all("h2")).check()
     run = cluster.map(lambda tag: [each.extract().text for each in tag.find_all("p")], [soup().div])
     assert run.check().outcome == "unknown"
+
+
+def test_a_check_compares_the_nodes_in_a_result_by_their_markup(cluster):
+    assert cluster.map(lambda offers: soup(offers).h2.string, [30]).check()

@@ -155,6 +155,8 @@ class _Comparison:
             return self._of_sparse(first, second)
         if is_a(first, "torch", "Tensor"):
             return self._of_tensors(first, second)
+        if is_a(first, "bs4", "PageElement"):  # its attributes lead to all other nodes of its page
+            return self.of(str.__str__(str(first)), str.__str__(str(second)))
         if contents := _CONTENTS.get(f"{library_of(kind)}.{kind.__name__}"):
             return self.of(contents(first), contents(second))
         if kind in _CONTAINERS:

@@ -20,7 +20,7 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.set_up import SetUpState, replacing
+from agentflow.execution.cache.set_up import MEMO_FILES, SetUpState, replacing
 from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
 from agentflow.task_output.log_records import process_id
 
@@ -82,6 +82,8 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
         set_up = [state for state in recorded.set_up if state.variable.module == recorded.module]
         for state in set_up:
             state.observe_loaders()
+            if state.has_too_many_files():
+                return f"it fills `{state.variable}` from more than {MEMO_FILES} files; read an item's file without a memo"
         if recorded.process == process_id():
             continue
         for state in set_up:

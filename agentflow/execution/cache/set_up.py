@@ -4,42 +4,46 @@ A key has such a variable as it was at submission, and the calls then change it.
 of imported modules that it writes, and that are private, or were unset or None. `SetUp` hides their changes from the
 program's checks, and `SetUpState` from those of another process.
 
-Invariant: a value is hidden only if calls have set it up under the same inputs as the key describes.
+Invariant: a value is hidden only while the variables and the code that its writers read are those of the key. Their arguments
+are not compared.
 """
 
 from __future__ import annotations
 
-import copy
 import dataclasses
 import functools
+import itertools
 import os
-import sys
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections import deque
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextvars import ContextVar
 from types import FunctionType, ModuleType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
 from agentflow.execution.cache.fingerprints.code_hash import Replaced
+from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
 from agentflow.execution.cache.observing.callers import KNOWN_LOADERS, Definition, definition_of, name_of_code
-from agentflow.execution.cache.observing.memo_files import forget_outdated
+from agentflow.execution.cache.observing.memo_files import files_of_memo, forget_outdated
 from agentflow.execution.module_variables.finding import (
     FILLABLE,
     ModuleVariable,
     Written,
-    has_parameters,
+    as_it_is_now,
+    functions_named,
     is_blank,
     setters_of,
     variables_written,
 )
 from agentflow.execution.submission.definitions import functions_in, is_users_function
+from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import ABSENT
 
-LOADED_ENTRIES: Final = 32
-"""The files that a function reads to fill a table count for all later calls, up to this many entries.
+MEMO_FILES: Final = 256
+"""The files that a function reads to fill a memo count for all later calls. Beyond this many, those are not stored."""
 
-A longer one has an entry for each item, whose own call has read its file.
-"""
+_COMPARED_ENTRIES: Final = 16
 
 Digester: TypeAlias = Callable[[Any, Replaced], bytes]
 """Returns the digest of a value with some variables replaced; empty bytes if it is incomparable."""
@@ -83,7 +87,7 @@ def earlier_set_up(code: Any, digester: Digester) -> dict[ModuleVariable, Any]:
         for variable, record in records.items()
         if record
         and _is_as_recorded(value := variable.read(), record)
-        and digester(value, {}) == record.digest
+        and _digest(value, digester) == record.digest
     }
     blanks = {variable: record.blank for variable, record in untouched.items()}
     if not blanks:
@@ -96,6 +100,11 @@ def _is_as_recorded(value: Any, record: _Record) -> bool:
     return id(value) == record.value_id and _length(value) == record.length
 
 
+def _digest(value: Any, digester: Digester) -> bytes:
+    """Return the digest of a value, or else of those parts of it that can be compared, as for a client."""
+    return digester(value, {}) or digest_of_copy(value).digest
+
+
 def _length(value: Any) -> int:
     return len(value) if isinstance(value, FILLABLE) else 0
 
@@ -105,8 +114,10 @@ class SetUp:
 
     Parameters
     ----------
-    functions : iterable
-        The functions that the code reaches.
+    functions : sequence
+        The functions that it reaches, beginning with its own.
+    only_written : collection of str
+        The names of the variables that it never reads.
     earlier : mapping
         Its `earlier_set_up`.
 
@@ -114,53 +125,97 @@ class SetUp:
     ----------
     initial : dict
         The values that the key describes, for the variables that calls in this process may change.
+    may_be_state : bool
+        Whether one of these is a number, a list or a set. If that keeps changing, no result so far was right to store.
     """
 
-    def __init__(self, functions: Iterable[FunctionType], earlier: Mapping[ModuleVariable, Any]) -> None:
-        self._written = variables_written(filter(is_users_function, functions))
+    def __init__(
+        self,
+        functions: Sequence[FunctionType],
+        only_written: Collection[str],
+        earlier: Mapping[ModuleVariable, Any],
+    ) -> None:
+        own = list(filter(is_users_function, functions))
+        names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
+        self._written = variables_written(functions_named(own, names))
         self._values = {variable: earlier.get(variable, variable.read()) for variable in self._written}
-        self.initial: dict[ModuleVariable, Any] = {}
-        for variable, value in self._values.items():
-            if variable.name.startswith("_") or value is None or value is ABSENT:
-                self.initial[variable] = copy.copy(value) if isinstance(value, FILLABLE) else value
+        # A key does not show whether a variable that does not exist yet is read.
+        self._read = {
+            each for each, value in self._values.items() if each.name not in only_written or value is ABSENT
+        }
+        self.initial = {
+            each: as_it_is_now(value) for each, value in self._values.items() if self._is_hidden(each)
+        }
+        read_values = [value for each, value in self.initial.items() if each in self._read]
+        self.may_be_state = any(type(value) in (int, float, list, set, deque) for value in read_values)
+        for variable in self._written:
             if is_blank(variable.read()):
                 _records.pop(variable, None)
+
+    def _is_hidden(self, variable: ModuleVariable) -> bool:
+        value, written = self._values[variable], self._written[variable]
+        if not variable.name.startswith("_"):
+            return value is None or value is ABSENT
+        if variable not in self._read or type(value) is bool:
+            return True
+        if written.assigners:  # once it is loaded, only the program has a reason to assign it
+            return is_blank(value)
+        return not setters_of(variable, written) or is_blank(value)
 
     def note_values(self, code_digest: bytes, digester: Digester) -> str:
         """Record what calls have set up, after a check has found the rest of their code unchanged.
 
-        Return the name of a public variable that has been assigned a second time, and so is no set-up, or "".
+        Return the name of a variable that has changed a second time, and so is no set-up, or "".
         """
         for variable, initial in self.initial.items():
             value = variable.read()
-            if not is_blank(initial) or is_blank(value):
+            is_unchanged = (
+                is_blank(value)
+                if is_blank(initial)
+                else type(value) is not bool and _length(value) == _length(initial)
+            )
+            if is_unchanged:
                 continue
             record = _records.get(variable)
             if record is None or not _is_as_recorded(value, record):
-                digest = digester(value, {})
+                digest = _digest(value, digester)
                 # Several threads may load an equal value at once.
-                if record and digest != record.digest and not variable.name.startswith("_"):
+                if record and digest != record.digest and self._is_set_once(variable, value):
+                    _records.pop(variable, None)
                     return variable.name
                 codes = record.codes if record else set()
-                record = _records[variable] = _Record(initial, id(value), _length(value), digest, codes)
-            record.codes.add(code_digest)
+                first = record.blank if record else initial
+                record = _records[variable] = _Record(first, id(value), _length(value), digest, codes)
+            if _length(initial) == _length(record.blank):
+                record.codes.add(code_digest)
         return ""
 
-    def states(self, only_written: Collection[str], digester: Digester) -> tuple[SetUpState, ...]:
-        """Return what a process needs to check its own set-up. No result depends on the names in `only_written`."""
+    def _is_set_once(self, variable: ModuleVariable, value: Any) -> bool:
+        """Return whether a second value of a variable would make the results depend on the order of the calls."""
+        written = self._written[variable]
+        if not variable.name.startswith("_"):
+            return True
+        if variable not in self._read or (isinstance(value, dict) and not written.assigners):
+            return False
+        # The models that two threads have loaded may differ in an id or a time.
+        is_model = not isinstance(value, (int, float, str, list, set, deque))
+        return not is_model or bool(setters_of(variable, written))
+
+    def states(self, digester: Digester) -> tuple[SetUpState, ...]:
+        """Return what a process needs to check its own set-up."""
         variables = [each for each, written in self._written.items() if self._may_differ(each, written)]
         hidden = replacing(dict.fromkeys(variables))
         states = []
         for variable in variables:
             written, value = self._written[variable], self._values[variable]
-            # A key does not show whether a variable that does not exist yet is read.
-            is_read = variable.name not in only_written or value is ABSENT
+            is_read = variable in self._read
             state = SetUpState(
                 variable=variable,
                 digest=digester(value, {}) if is_read and not is_blank(value) else b"",
                 needs_same_value=is_read and bool(written.assigners) and not is_blank(value),
+                entries=_first_entries(value, digester) if is_read and not written.assigners else (),
                 inputs=digester(written.writers, hidden) if is_read else b"",
-                loaders=tuple(map(_loader_of, written.writers)) if is_read else (),
+                loaders=_loaders_of(written) if is_read else (),
                 token=os.urandom(12),
             )
             states.append(state)
@@ -174,9 +229,35 @@ class SetUp:
         return variable in self.initial or not isinstance(self._values[variable], int | float)
 
 
-def _loader_of(fn: FunctionType) -> tuple[Definition, str, bool]:
-    return definition_of(fn.__code__), name_of_code(fn.__code__), has_parameters(fn.__code__)
+def _first_entries(memo: Any, digester: Digester) -> tuple[tuple[bytes, bytes], ...]:
+    """Return the digests of a dict's first keys and values. A table of singletons, which a program may edit, has few."""
+    items = itertools.islice(memo.copy().items(), _COMPARED_ENTRIES) if type(memo) is dict else ()
+    return tuple(
+        (digester(getattr(key, "__qualname__", key), {}), digester(entry, {}))
+        for key, entry in items
+        if not is_blank(entry)
+    )
 
+
+class Loader(NamedTuple):
+    """A function that writes a variable of the set-up. Stored runs refer to it by name."""
+
+    definition: Definition
+    memo_name: str
+    fills: bool
+
+
+def _loaders_of(written: Written) -> tuple[Loader, ...]:
+    return tuple(
+        Loader(definition_of(fn.__code__), name_of_code(fn.__code__), fn in written.fillers)
+        for fn in written.writers
+    )
+
+
+_unset_at_start: Final[ContextVar[frozenset[ModuleVariable]]] = ContextVar(
+    "agentflow_unset", default=frozenset()
+)
+"""The variables that were blank when the running call began."""
 
 _REMEMBERED: Final = 1024
 
@@ -199,10 +280,12 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
         That of the program's value; empty if that is blank.
     needs_same_value : bool
         Whether the program may have assigned that value itself. A memo has other entries in each process.
+    entries : tuple
+        The `_first_entries` of a memo. Where a process has the same keys, it must have the same values.
     inputs : bytes
         The digest of the functions that write it, with all that they read; empty if no result depends on it.
-    loaders : tuple
-        For each of these functions its definition, its `memo_name`, and whether it has parameters.
+    loaders : tuple of Loader
+        These functions.
     token : bytes
         It is random, so that each submission is checked anew.
     """
@@ -210,18 +293,26 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
     variable: ModuleVariable
     digest: bytes
     needs_same_value: bool
+    entries: tuple[tuple[bytes, bytes], ...]
     inputs: bytes
-    loaders: tuple[tuple[Definition, str, bool], ...]
+    loaders: tuple[Loader, ...]
     token: bytes
 
     def observe_loaders(self) -> None:
         """Have the files that set the variable up count for every later call in this process. Call it before a call."""
-        is_unset = self.variable.module not in sys.modules or is_blank(self.variable.read())
-        for definition, name, takes_arguments in self.loaders:
-            if definition not in KNOWN_LOADERS:
-                KNOWN_LOADERS[definition] = functools.partial(_is_loading, self.variable, takes_arguments)
+        is_unset = is_blank(self.variable.read())
+        others = _unset_at_start.get() - {self.variable}
+        _unset_at_start.set(others | {self.variable} if is_unset else others)
+        for loader in self.loaders:
+            tests = KNOWN_LOADERS.setdefault(loader.definition, {})
+            if self.variable not in tests:
+                tests[self.variable] = functools.partial(_is_loading, self.variable, loader)
             if is_unset:
-                forget_outdated(name)
+                forget_outdated(loader.memo_name)
+
+    def has_too_many_files(self) -> bool:
+        """Return whether the files of a memo are no longer all recorded."""
+        return any(each.fills and len(files_of_memo(each.memo_name)) > MEMO_FILES for each in self.loaders)
 
     def fits(self, digester: Digester) -> bool:
         """Return whether this process's value suits the key. Call it before a call, and afterwards."""
@@ -235,6 +326,9 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
             if len(_verdicts) >= _REMEMBERED:
                 _verdicts.clear()
             verdict = not self.needs_same_value and _set_up_under.get(self.variable) == self.inputs
+            if verdict and self.entries:
+                own = dict(_first_entries(value, digester))
+                verdict = all(own.get(key, entry) == entry for key, entry in self.entries)
             if not verdict and self.digest and digester(value, {}) == self.digest:
                 _set_up_under[self.variable] = self.inputs
                 verdict = True
@@ -242,8 +336,8 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
         return verdict
 
 
-def _is_loading(variable: ModuleVariable, takes_arguments: bool) -> bool:
-    """Return whether a running function that writes a variable is setting it up, and not working on its own item."""
-    value = variable.read()
-    is_short_table = isinstance(value, FILLABLE) and len(value) < LOADED_ENTRIES
-    return not takes_arguments or is_blank(value) or is_short_table
+def _is_loading(variable: ModuleVariable, loader: Loader) -> bool:
+    """Return whether a running function that writes a variable may be setting it up."""
+    if loader.fills:
+        return len(files_of_memo(loader.memo_name)) <= MEMO_FILES
+    return variable in _unset_at_start.get()

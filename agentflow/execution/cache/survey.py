@@ -96,7 +96,8 @@ class Survey(CodeHash):
     @functools.cached_property
     def set_up(self) -> SetUp:
         """What the code sets up in imported modules. Read it after the digest is taken."""
-        return SetUp(self.functions, self._earlier_set_up)
+        only_written = [name.strip("`") for name, _ in self._written if name not in self.parts]
+        return SetUp(self.functions, only_written, self._earlier_set_up)
 
     def note_written(self, name: str, read: Callable[[], Any] | None, method: str) -> None:  # noqa: D102
         self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
@@ -172,10 +173,9 @@ class Survey(CodeHash):
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
         rest = {UNNAMED: self._checksum} if self._checksum else {}
         needs_watch = digest and type(code) is not File  # `files` shows the change of a file
-        only_written = [name.strip("`") for name, _ in self._written if name not in self.parts]
-        set_up = self.set_up.states(only_written, digest_anywhere) if digest else ()
+        set_up = self.set_up.states(digest_anywhere) if digest else ()
         hints = hints_of(self, self.memos)
-        loaders = [name for state in set_up for _, name, _ in state.loaders]
+        loaders = [loader.memo_name for state in set_up for loader in state.loaders]
         return Reach(
             parts=self.parts | rest,
             files=tuple(self.files.items()),
@@ -347,7 +347,7 @@ class CodeWatch:
         self._key_digest = key_digest
         self._set_up = survey.set_up
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
-        self.is_frozen = survey.is_frozen
+        self.is_frozen = survey.is_frozen and not self._set_up.may_be_state
         self._written, self._memos = survey.written, survey.memos
         self._bound = Bindings(self._functions)
         self._change = self.written_variable = ""
@@ -415,7 +415,7 @@ class CodeWatch:
                 memo.note_change()
         elif name := self._set_up.note_values(self._key_digest, functools.partial(_digest_of, self._folder)):
             self._change = f"`{name}`"
-        elif not self._change:
+        elif not self._change and not self._set_up.may_be_state:  # then only the end of the run confirms
             self._confirmed_at = max(began, self._confirmed_at)
         self._note_written()
         self._bound = bound
@@ -441,7 +441,8 @@ class CodeWatch:
     def _resolve(self) -> None:
         """Drop the entries that a check has confirmed, and remove the others from the cache if the code has changed."""
         with self._lock:
-            self._unconfirmed = [pair for pair in self._unconfirmed if pair[1] >= self._confirmed_at]
+            if self._confirmed_at > -math.inf:
+                self._unconfirmed = [pair for pair in self._unconfirmed if pair[1] >= self._confirmed_at]
             if self._change and self._unconfirmed:
                 assert self._folder is not None, "only a cache has entries to guard"
                 self._folder.remove(*[key for key, _ in self._unconfirmed])

@@ -8,7 +8,8 @@ A module's *set-up* is what the calls' own code assigns or fills there: a flag, 
 memo. It belongs to its process.
 
 - `finding` lists the variables that code uses, and those that it writes.
-- `comparing` fingerprints and pickles a value, in the same way in the program and in a process.
+- `comparing` fingerprints and pickles a value, in the same way in the program and in a process. `per_process`
+  recognizes what differs at each import, such as a temporary folder.
 - `offering` takes the values at submission, and `following` applies them in a process.
 - `unsent` warns where workers get no values: at a home, on other machines and on an engine.
 """

@@ -2,34 +2,36 @@
 
 A fingerprint is the digest of a pickle, which is several times as quick as the cache's hash. That pickle leaves out what
 differs between two imports of one file, such as the state of an unseeded generator. Equal values may still have different
-fingerprints, as sets of strings do. A process then takes an equal value, which costs only time.
+fingerprints, as sets of strings do. Before a process replaces its own value, it therefore takes a `second_look`.
 
 A value that cannot be sent is known by its *outline*: its type, its size, and its plain settings.
 """
 
 from __future__ import annotations
 
+import enum
 import hashlib
 import importlib
 import io
 import pickle
 import sys
 from collections.abc import Callable, Collection, Iterator
-from types import FunctionType, ModuleType, SimpleNamespace
+from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.patches import original_of
+from agentflow.execution.module_variables.per_process import entries_of, is_setting
 from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.uncopyable import CopyCheck
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.introspection.attributes import own_attributes
 from agentflow.introspection.global_generators import given_seed, is_own_generator
+from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, closure_of
+from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, closure_of, wrapped_by
 from agentflow.objects.sizes import is_pandas
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.objects.value_files import pickle_value
@@ -39,6 +41,9 @@ from agentflow.serialization.sent_classes import reading_calls
 from agentflow.task_output import captured_output
 
 _CODE: Final = (FunctionType, MEMOIZED, OncePerProcess, ModuleType, type)
+
+_SPECIAL: Final = (*CONTAINERS, *SCALARS, enum.Enum)
+"""A subclass of these has more than its attributes."""
 
 _OBJECT_BYTES: Final = 256
 """An instance of a class takes as long to fingerprint as this many bytes of built-in data do."""
@@ -53,8 +58,6 @@ COMPARED_BYTES: Final = 1 << 25
 """Up to this weight, it takes some tenths of a second. That is 32 MiB of built-in data, or 256 MiB of arrays."""
 
 TOO_LARGE: Final = "it is too large"
-
-_OUTLINED_ENTRIES: Final = 256
 
 
 class Fingerprint(NamedTuple):
@@ -101,45 +104,63 @@ def _is_stream(value: Any) -> bool:
     return is_file or kind.__module__ == captured_output.__name__
 
 
-def outline(value: Any) -> bytes:
+def second_look(value: Any, modules: Collection[str], set_up: Collection[str]) -> bytes:
+    """Return a slower digest of a small value. It ignores the order of sets, and the attributes that are `set_up`.
+
+    Examples
+    --------
+    >>> second_look([{0, 8}], (), ()) == second_look([{8, 0}], (), ())
+    True
+    """
+    try:
+        with with_class_versions():
+            return _Digest(modules, SMALL_BYTES, set_up).of(value, is_canonical=True).digest
+    except Exception:  # as in `fingerprint`
+        return outline(value, set_up)
+
+
+def outline(value: Any, set_up: Collection[str] = (), depth: int = 2) -> bytes:
     """Return a digest of the little that can be compared of any value.
 
-    Floats and flags are left out, since an object with a lock or a connection often keeps a time or a state in them.
+    Times and flags are left out, since an object with a lock or a connection often keeps its state in them.
     """
     kind = type(value)
     parts: list[Any] = [kind.__module__, kind.__qualname__]
-    entries: Any = {}
     if issubclass(kind, CONTAINERS):
         parts.append(len(value))
-        if issubclass(kind, dict) and len(value) <= _OUTLINED_ENTRIES:
-            entries = dict(value)
     elif is_pandas(value) or kind.__name__ == "ndarray":
         parts.append(value.shape)
-    elif kind is SimpleNamespace or is_local(kind.__module__):
-        entries = own_attributes(value)
-    for name, entry in entries.items():
-        if type(name) is str and not name.startswith("_") and (entry is None or type(entry) in (int, str)):
+    for name, entry in entries_of(value).items():
+        if type(name) is not str or name in set_up:
+            continue
+        if is_setting(entry):
             parts.append((name, entry))
+        elif type(entry) is dict and entry and depth > 1:
+            parts.append((name, outline(entry, set_up, depth - 1)))
     return hashlib.sha256(ascii(parts).encode()).digest()
 
 
 class _Digest:
     """Takes one fingerprint. It is also the file of its pickler."""
 
-    def __init__(self, modules: Collection[str], limit_bytes: float) -> None:
+    def __init__(self, modules: Collection[str], limit_bytes: float, set_up: Collection[str] = ()) -> None:
         self.weight_bytes = 0.0
         self.code: list[Any] = []
         self._limit_bytes = limit_bytes
+        self._set_up = frozenset(set_up)
         self._hash = hashlib.sha256()
         self._is_complete = True
         self._singletons = _Singletons(modules)
-        self._check = CopyCheck(is_strict=True)
+        self._strict_check = CopyCheck(is_strict=True)
+        self._library_check = CopyCheck(is_strict=False)
 
-    def of(self, value: Any) -> Fingerprint:
+    def of(self, value: Any, *, is_canonical: bool = False) -> Fingerprint:
         if type(value) in SCALARS:  # making a pickler takes longer than the rest
             self.write(pickle.dumps(value))
         else:
-            pickler = pickler_with(self._reduce, self, self._add_buffer)
+            pickler: Any = pickler_with(self._reduce, self, self._add_buffer)
+            if is_canonical:
+                pickler.persistent_id = _in_order
             pickler.fast = _is_flat(value)
             pickler.dump(value)
         return Fingerprint(self._hash.digest(), "", self._is_complete, self.weight_bytes, tuple(self.code))
@@ -171,10 +192,26 @@ class _Digest:
             self._is_complete = False
             return _described(type(obj).__name__, given_seed(obj))
         if reference := self._singletons.reduce(obj):
+            self.code += filter(None, [wrapped_by(obj)])
             return reference
-        if culprit := self._check.culprit_in_object(obj):
+        if (
+            self._set_up
+            and is_local(type(obj).__module__)
+            and hasattr(obj, "__dict__")
+            and not isinstance(obj, _SPECIAL)
+        ):
+            others = {name: part for name, part in vars(obj).items() if name not in self._set_up}
+            return _described(type(obj), others)
+        # A library leaves out of a pickle what its copy does not need.
+        check = self._strict_check if is_local(type(obj).__module__) else self._library_check
+        if culprit := check.culprit_in_object(obj):
             raise Unpicklable(f"{culprit.rstrip(',')} works only in this process")
         return usual(obj)
+
+
+def _in_order(obj: Any) -> Any:
+    """Implement `persistent_id`, which is the only hook of a pickler that gets sets."""
+    return sorted(obj, key=repr) if type(obj) in (set, frozenset) else None
 
 
 def _is_flat(value: Any) -> bool:
@@ -214,7 +251,8 @@ def _identity(code: Any) -> Iterator[Any]:
 class _Singletons:
     """Recognizes the objects that must not be copied because they are known by their identity.
 
-    These are the sentinels of the user's modules, and what a library exports, such as `os.environ`.
+    These are the sentinels of the user's modules, what a library exports, such as `os.environ`, and what a decorator such as
+    `numba.njit` has made of a module's function.
     """
 
     def __init__(self, modules: Collection[str]) -> None:
@@ -223,6 +261,10 @@ class _Singletons:
 
     def reduce(self, obj: Any) -> tuple[Any, ...] | None:
         kind = type(obj)
+        fn = wrapped_by(obj)
+        is_decorated = type(fn) is FunctionType and fn.__module__ != "__main__"
+        if is_decorated and find_named(fn.__module__, fn.__qualname__) is obj:
+            return _exported, (fn.__module__, fn.__qualname__)
         if kind not in self._by_type:
             self._by_type[kind] = self._find(kind)
         found = self._by_type[kind].get(id(obj))
@@ -245,7 +287,8 @@ class _Singletons:
 
 
 def _exported(module: str, name: str) -> Any:
-    return getattr(importlib.import_module(module), name)
+    importlib.import_module(module)
+    return find_named(module, name)
 
 
 class Pickled(NamedTuple):

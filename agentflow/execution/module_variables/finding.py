@@ -6,27 +6,36 @@ The searches run none of the user's code.
 from __future__ import annotations
 
 import builtins
+import copy
 import enum
+import functools
 import importlib
 import inspect
 import sys
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from importlib.machinery import SourceFileLoader
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.processes.importer import SourceLoader
-from agentflow.execution.submission.definitions import code_in, is_users_function, uses_in
+from agentflow.execution.submission.definitions import code_in, is_named, is_users_function, uses_in
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.code_reading import Use, reading_of
-from agentflow.introspection.global_names import assigned_globals, reassigned_attributes
+from agentflow.introspection.global_names import assigned_attributes, assigned_globals, reassigned_attributes
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.parameter_writes import writes_to
+from agentflow.introspection.parameter_writes import writes_first, writes_to
 from agentflow.introspection.reach import ABSENT, SCALARS, members_along
 
 FILLABLE: Final = (dict, list, set, deque)
+
+_PLACEHOLDERS: Final = 16
+"""A longer dict is not taken for a table of flags or of models that are still to be loaded."""
+
+_CONSTRUCTORS: Final = ("__init__", "__post_init__", "__setstate__")
+_REFLECTION: Final = frozenset({"__dict__", "dir", "getattr", "vars"})
 
 _DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
 
@@ -112,13 +121,20 @@ def is_blank(value: Any) -> bool:
 
     Examples
     --------
-    >>> list(map(is_blank, [None, False, {}, {"weight": 3}, object()]))
-    [True, True, True, False, False]
+    >>> list(map(is_blank, [None, False, object(), {}, {"model": None}, {"weight": 3}]))
+    [True, True, True, True, True, False]
     """
-    if value is ABSENT:
-        return True
-    is_built_in = type(value) in SCALARS or issubclass(type(value), FILLABLE)
-    return is_built_in and not value
+    kind = type(value)
+    if kind is dict and len(value) <= _PLACEHOLDERS:
+        return all(entry is None or entry is False for entry in list(value.values()))
+    if kind in SCALARS or issubclass(kind, FILLABLE):
+        return not value
+    return kind is object  # a sentinel, or `ABSENT`
+
+
+def as_it_is_now(value: Any) -> Any:
+    """Return a value in a form that later entries do not change."""
+    return copy.copy(value) if issubclass(type(value), FILLABLE) else value
 
 
 # --- What code uses ---------------------------------------------------------------------------------------------
@@ -129,19 +145,21 @@ class CodeSearch:
 
     Attributes
     ----------
-    written : dict
-        The variables that the code writes.
     modules : set of str
-        The modules of the variables so far.
+        The user's modules so far.
+    written : dict
+        The variables that the code writes, as of the latest `new_variables`.
     """
 
     def __init__(self, roots: Iterable[Any]) -> None:
-        self.written: dict[ModuleVariable, Written] = {}
         self.modules: set[str] = set()
+        self.written: dict[ModuleVariable, Written] = {}
         self._code: dict[int, Any] = {}
         self._names: set[str] = set()
         self._variables: set[ModuleVariable] = set()
         self._is_complete = False
+        roots = list(roots)
+        self._names.update(map(name_of, filter(callable, roots)))
         self.add(roots)
 
     @property
@@ -149,37 +167,61 @@ class CodeSearch:
         """The functions, classes and modules."""
         return self._code.values()
 
+    @property
+    def called(self) -> list[FunctionType]:
+        """The user's functions, without the methods that no code names."""
+        return functions_named(filter(is_users_function, self.code), self._names)
+
     def add(self, roots: Iterable[Any]) -> None:
         """Add what some code reaches."""
-        new = [each for each in roots if id(each) not in self._code]
-        for each in code_in(new):
+        for each in code_in([each for each in roots if id(each) not in self._code]):
             kind = type(each)
-            is_code = is_users_function(each) or kind in (MEMOIZED, ModuleType) or issubclass(kind, type)
-            if is_code and id(each) not in self._code:
-                self._code[id(each)] = each
-                self._is_complete = False
-                if is_users_function(each):
-                    self._add_function(each)
-
-    def _add_function(self, fn: FunctionType) -> None:
-        analysis = reading_of(fn.__code__)
-        self._names.update(analysis.names, analysis.strings)
-        for variable, written in variables_written([fn]).items():
-            known = self.written.setdefault(variable, Written([], []))
-            known.assigners.extend(written.assigners)
-            known.fillers.extend(written.fillers)
+            is_code = kind in (FunctionType, MEMOIZED, ModuleType) or issubclass(kind, type)
+            if not is_code or id(each) in self._code:
+                continue
+            self._code[id(each)] = each
+            self._is_complete = False
+            if kind is ModuleType and is_imported(each.__name__):
+                self.modules.add(each.__name__)
+            elif is_users_function(each):
+                analysis = reading_of(each.__code__)
+                self._names.update(analysis.names, analysis.strings)
+            elif issubclass(kind, type):
+                self.add([kind])  # its metaclass, which may keep singletons
+            elif kind is FunctionType and type(registry := vars(each).get("registry")) is MappingProxyType:
+                self.add(registry.values())  # the implementations of a `functools.singledispatch` function
 
     def new_variables(self) -> list[ModuleVariable]:
         """Return the variables that the code uses, except those that an earlier call has returned."""
         if self._is_complete:
             return []
         self._is_complete = True
+        self.written = variables_written(self.called)
         # A process must know its own value of a variable before a call assigns it.
         used = dict.fromkeys([*_variables_used(self.code, self._names), *self.written])
         new = [variable for variable in used if variable not in self._variables]
         self._variables.update(new)
         self.modules.update(variable.module for variable in new)
         return new
+
+    def attributes_set_up(self) -> frozenset[str]:
+        """Return the attributes that the code sets up or counts in, as in `if self.model is None: self.model = load()`."""
+        methods = [fn for fn in self.called if fn.__name__ not in _CONSTRUCTORS]
+        return frozenset().union(*(reassigned_attributes(fn.__code__) for fn in methods))
+
+    def names(self, variable: ModuleVariable) -> bool:
+        """Return whether the code has the name of a variable."""
+        return variable.name in self._names
+
+    def may_assign(self, variable: ModuleVariable) -> bool:
+        """Return whether the code assigns a variable, or any attribute with its name."""
+        is_attribute = any(variable.name in assigned_attributes(fn.__code__) for fn in self.called)
+        return is_attribute or variable in self.written
+
+
+def functions_named(functions: Iterable[FunctionType], names: set[str]) -> list[FunctionType]:
+    """Leave out the methods that have none of these names, and that Python does not call by itself."""
+    return [fn for fn in functions if is_named(fn, names) or not _is_ordinary(fn.__name__)]
 
 
 def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
@@ -211,6 +253,8 @@ def _variables_of_use(
     is_built_in = use.name not in fn.__globals__ and hasattr(builtins, use.name)
     if use.scope == "global" and not is_built_in and _is_ordinary(use.name) and (module := module_of(fn)):
         yield ModuleVariable(module, (use.name,))
+    if value is globals and (module := module_of(fn)):
+        yield from _whole_module(sys.modules[module], names)
     members = members_along(value, use.path)
     for (owner, _), name in zip(members, use.path, strict=False):
         if is_imported(owner.__name__) and _is_ordinary(name):
@@ -232,9 +276,13 @@ def _whole_module(module: ModuleType, names: Collection[str]) -> Iterator[Module
 def _class_attributes(cls: type, names: Collection[str]) -> Iterator[ModuleVariable]:
     if issubclass(cls, enum.Enum) or (variable := variable_of(cls)) is None:
         return
+    # A library's base class keeps attributes of its own there.
+    may_read_any = not _REFLECTION.isdisjoint(names) and all(
+        is_local(base.__module__) for base in cls.__mro__[:-1]
+    )
     for name, value in vars(cls).copy().items():
         is_descriptor = hasattr(type(value), "__get__") and type(value) is not FunctionType
-        if name in names and _is_ordinary(name) and not is_descriptor:
+        if (name in names or may_read_any) and _is_ordinary(name) and not is_descriptor:
             yield ModuleVariable(variable.module, (*variable.path, name))
 
 
@@ -298,12 +346,18 @@ def _assigned_by(fn: FunctionType) -> set[ModuleVariable]:
 
 
 def _filled_by(fn: FunctionType) -> set[ModuleVariable]:
-    names = reading_of(fn.__code__).names
+    names = _names_filled(fn.__code__)
+    if not names:
+        return set()
     used = set(_variables_used([fn], names))
     for owner in _owners_in(fn, is_assigned_to=False):
         used |= {ModuleVariable(owner.module, (*owner.path, name)) for name in names}
-    containers = [variable for variable in used if issubclass(type(variable.read()), FILLABLE)]
-    return {variable for variable in containers if writes_to(fn.__code__, variable.name)}
+    return {each for each in used if each.name in names and issubclass(type(each.read()), FILLABLE)}
+
+
+@functools.lru_cache(1024)
+def _names_filled(code: CodeType) -> frozenset[str]:
+    return frozenset(name for name in reading_of(code).names if writes_to(code, name))
 
 
 def _owners_in(fn: FunctionType, *, is_assigned_to: bool = True) -> Iterator[ModuleVariable]:
@@ -339,28 +393,28 @@ def setters_of(variable: ModuleVariable, written: Written) -> list[FunctionType]
                 load("default.json")
             return _settings[key]
     """
-    functions = _functions_of(vars(sys.modules[variable.module]))
-    return [fn for fn in functions if _is_setter(fn, variable, written)]
+    members = [getattr(each, "__func__", each) for each in _members_of(variable.owner)]
+    candidates = [fn for fn in members if is_users_function(fn) and _has_parameters(fn)]
+    mentioning = [fn for fn in candidates if variable.name in reading_of(fn.__code__).names]
+    return [fn for fn in mentioning if _is_setter(fn, variable, written)]
 
 
-def _functions_of(namespace: Mapping[str, Any]) -> list[FunctionType]:
-    functions = [value for value in list(namespace.values()) if type(value) is FunctionType]
-    return [fn for fn in functions if fn.__globals__ is namespace]
+def _members_of(owner: Any) -> list[Any]:
+    return [
+        each for each in list(vars(owner).values()) if type(each) in (FunctionType, classmethod, staticmethod)
+    ]
 
 
 def _is_setter(fn: FunctionType, variable: ModuleVariable, written: Written) -> bool:
-    """Return whether a function with parameters writes a global, and either only writes it or is not the calls' own."""
-    code = fn.__code__
-    analysis = reading_of(code)
-    if variable.name not in analysis.names or not has_parameters(code):
-        return False
+    """Return whether a function writes a variable, and is either not the calls' own or tests nothing that it writes."""
+    own = variables_written([fn])
     if fn not in written.writers:
-        return variable.name in assigned_globals(code) or bool(writes_to(code, variable.name))
-    uses = [use for use in analysis.uses if use.scope == "global" and use.name == variable.name]
-    return all(use.path in (("update",), ("clear",)) for use in uses)
+        return variable in own or variable.name in assigned_attributes(fn.__code__)
+    return all(writes_first(fn.__code__, each.name) for each in own)
 
 
-def has_parameters(code: CodeType) -> bool:
-    """Return whether a function takes any argument."""
+def _has_parameters(fn: FunctionType) -> bool:
+    code = fn.__code__
     takes_any = code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
-    return bool(code.co_argcount or code.co_kwonlyargcount or takes_any)
+    takes_class = code.co_varnames[:1] == ("cls",)
+    return bool(takes_any) or code.co_argcount + code.co_kwonlyargcount > takes_class

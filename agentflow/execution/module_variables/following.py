@@ -6,22 +6,24 @@ with the previous one. So what a call changes here stays, until the program chan
 
 from __future__ import annotations
 
-import copy
 import dataclasses
 import enum
-import os
 import pickle
-import stat
-import tempfile
 import threading
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from pathlib import Path, PurePath
+from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.unstored import warning_at
-from agentflow.execution.module_variables.comparing import Pickled, fingerprint
-from agentflow.execution.module_variables.finding import FILLABLE, ModuleVariable, import_module, is_blank
+from agentflow.execution.module_variables.comparing import Pickled, fingerprint, second_look
+from agentflow.execution.module_variables.finding import (
+    FILLABLE,
+    ModuleVariable,
+    as_it_is_now,
+    import_module,
+    is_blank,
+)
+from agentflow.execution.module_variables.per_process import Settings, belongs_to_process, settings_in
 from agentflow.execution.placement.blobs import Blob, read_blob
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT
@@ -29,12 +31,17 @@ from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
 
 
-class SetUp(enum.Enum):
-    """How the calls' own code writes a variable."""
+class Kept(enum.Enum):
+    """When a process keeps its own value of a variable, because calls or the initializer write it there."""
 
-    NONE = enum.auto()
-    ASSIGNED = enum.auto()
-    FILLED = enum.auto()
+    NEVER = enum.auto()
+    IF_BLANK = enum.auto()
+    """It is assigned. A model starts as None, unlike a setting."""
+    IF_EMPTY = enum.auto()
+    """It is filled. A memo starts without entries, unlike a table of settings."""
+    AFTER_FIRST = enum.auto()
+    """The initializer assigns it, and may read it before that."""
+    ALWAYS = enum.auto()
 
 
 class Offer(NamedTuple):
@@ -42,13 +49,19 @@ class Offer(NamedTuple):
 
     variable: ModuleVariable
     digest: bytes
+    second_digest: bytes
+    """The `second_look` at it, or empty bytes if it is too large for one."""
     replacements: int
     """How often the program has assigned another object with the same digest, such as a connection or a generator."""
     pickled: Pickled | None
     """None if the variable does not exist, or if there is an `obstacle`."""
     obstacle: str
     """Why the value cannot be sent, or ""."""
-    set_up: SetUp
+    kept: Kept
+    settings: Settings
+    """Those in the program's value, if the calls set up their own."""
+    is_named: bool
+    """False if the calls only use its module as a whole, and may never read it."""
     is_of_initializer: bool
     """Whether the initializer uses it, and so may have changed it."""
 
@@ -60,32 +73,70 @@ class Unsent(NamedTuple):
     obstacle: str
 
 
-class ModuleValues(NamedTuple):
-    """The offers for one function of a run, in a form that is cheap to send with each batch.
+class Offers(NamedTuple):
+    """All that a process needs for the calls of one function."""
 
-    `contents` is the pickle of the offers and of the *inputs*: for each part of the set-up and each memoized function, a
-    digest of the variables from which it is computed.
-    """
+    offers: list[Offer]
+    inputs: dict[ModuleVariable, bytes]
+    """For each part of the set-up and each memoized function, a digest of the variables from which it is computed."""
+    attributes_set_up: frozenset[str]
+    program_pid: int
+
+
+class ModuleValues(NamedTuple):
+    """The pickle of some `Offers`, which is cheap to send with each batch."""
 
     token: bytes
-    program_pid: int
     contents: Blob
 
-    def follow(self) -> Sequence[Unsent]:
-        """Apply the values in this process, and return those that it lacks. Any thread may call it."""
+    def follow(self) -> Differences:
+        """Apply the values in this process, and return what it still lacks. Any thread may call it."""
         return _FOLLOWER.follow(self)
 
 
-def follow_program(all_values: Iterable[ModuleValues], fn: Any) -> None:
-    """Apply the values for the calls of a batch, and warn at a function of those that this process lacks."""
-    for values in all_values:
-        for variable, obstacle in values.follow():
+@dataclasses.dataclass
+class Differences:
+    """How this process differs from the program after some offers. Threads replace its fields in single assignments."""
+
+    program_pid: int = 0
+    unsent: list[Unsent] = dataclasses.field(default_factory=list)
+    set_up: list[Offer] = dataclasses.field(default_factory=list)
+    """The parts of the set-up that the program has made too, and may have edited, until they are compared."""
+
+    def warn_of_unsent(self, fn: Any) -> None:
+        """Warn at a function of the values that could not be sent."""
+        for variable, obstacle in self.unsent:
             text = (
                 f"`{variable}` has another value in your program than in its module's file, but cannot be sent to a "
                 f"process ({obstacle}), so the calls there do not see it. Set it up with af.Cluster(initializer=...), "
                 "or run the calls on threads"
             )
             show_in_task(warning_at(fn, text, UNSENT))
+
+    def warn_of_edited_set_up(self, fn: Any) -> None:
+        """Warn at a function if its calls have set up other settings than the program has, as after `get().rate = 10`."""
+        offers = self.set_up
+        self.set_up = [offer for offer in offers if is_blank(offer.variable.read())]
+        for offer in offers:
+            if name := self._differing_setting(offer):
+                text = (
+                    f"`{offer.variable}` has another `{name}` in your program than in a process, where the calls set it "
+                    "up for themselves. If you have changed it, do that in af.Cluster(initializer=...), or run the calls "
+                    "on threads"
+                )
+                show_in_task(warning_at(fn, text, UNSENT))
+
+    def _differing_setting(self, offer: Offer) -> str:
+        for path, own in settings_in(offer.variable.read()).items():
+            offered = offer.settings.get(path, own)
+            # None stands for a part that only one side has loaded so far.
+            if (
+                None not in (own, offered)
+                and own != offered
+                and not belongs_to_process(own, offered, self.program_pid)
+            ):
+                return path[-1]
+        return ""
 
 
 @dataclasses.dataclass
@@ -96,11 +147,9 @@ class _State:
     original_digest: bytes
     version: tuple[bytes, int]
     """The digest and the replacements of the latest offer that was applied."""
-    blank: tuple[Any] | None
-    """A copy of the value after that offer, if that value was blank."""
+    initial: Any
     digest_here: bytes
-    """The digest of the value in this process after that offer. It is kept up to date for an initializer's variables."""
-    inputs: bytes | None = None
+    """The value after that offer, and its digest, which is kept up to date only for an initializer's variables."""
 
 
 class _Follower:
@@ -109,49 +158,54 @@ class _Follower:
     def __init__(self) -> None:
         self._lock = free_in_children(threading.RLock())
         self._states: dict[ModuleVariable, _State] = {}
+        self._inputs: dict[ModuleVariable, bytes] = {}
         self._token = b""
-        self._unsent: list[Unsent] = []
+        self._differences = Differences()
 
-    def follow(self, values: ModuleValues) -> Sequence[Unsent]:
+    def follow(self, values: ModuleValues) -> Differences:
         with self._lock:
             if values.token != self._token:
                 self._token = b""
-                offers, inputs = pickle.loads(read_blob(values.contents))
-                self._unsent = list(self._apply(offers, values.program_pid))
-                self._renew_set_up(inputs)
+                offers: Offers = pickle.loads(read_blob(values.contents))
+                self._differences = self._apply(offers)
+                self._renew_set_up(offers.inputs)
                 self._token = values.token
-            return self._unsent
+            return self._differences
 
-    def _apply(self, offers: Sequence[Offer], program_pid: int) -> Iterator[Unsent]:
-        modules = {offer.variable.module for offer in offers}
+    def _apply(self, offers: Offers) -> Differences:
+        modules = {offer.variable.module for offer in offers.offers}
         # All are imported first, since importing one module may change another.
-        imported = set(filter(import_module, sorted(modules)))
-        present = [offer for offer in offers if offer.variable.module in imported]
+        for module in sorted(modules):
+            import_module(module)
+        present = [offer for offer in offers.offers if offer.variable.owner is not ABSENT]
         new = {offer.variable for offer in present} - self._states.keys()
-        for variable in new:
-            value = variable.read()
-            digest = fingerprint(value, modules).digest
-            self._states[variable] = _State(value, digest, (digest, 0), _copy_if_blank(value), digest)
         for offer in present:
-            state = self._states[offer.variable]
+            if offer.variable in new:
+                self._states[offer.variable] = _first_state(offer, modules, offers.attributes_set_up)
+
+        differences = Differences(offers.program_pid)
+        for offer in present:
+            state, is_first = self._states[offer.variable], offer.variable in new
             version = offer.digest, offer.replacements
-            if version == state.version or _is_set_up(offer, state) or offer.variable.owner is ABSENT:
+            if version == state.version:
                 continue
-            is_first = offer.variable in new
-            if offer.is_of_initializer and not is_first and _is_changed(offer.variable, state, modules):
+            if _is_kept(offer, state, modules, is_first=is_first):
+                if offer.settings and not offer.is_of_initializer:
+                    differences.set_up.append(offer)
                 continue
             value, obstacle = _value_of(offer, state, modules)
             if obstacle:
-                # The calls change such a variable themselves, so a difference says nothing about the program.
-                if offer.set_up is SetUp.NONE:
-                    yield Unsent(offer.variable, obstacle)
+                # If code in this process writes the variable, the difference says nothing about the program.
+                if offer.kept is Kept.NEVER and offer.is_named:
+                    differences.unsent.append(Unsent(offer.variable, obstacle))
                 continue
-            if not (is_first and _belongs_to_process(state.original, value, program_pid)):
+            if not (is_first and belongs_to_process(state.original, value, offers.program_pid)):
                 offer.variable.write(value)
             state.version = version
-            state.blank = _copy_if_blank(value)
+            state.initial = _initial(offer)
             if offer.is_of_initializer:
                 state.digest_here = fingerprint(offer.variable.read(), modules).digest
+        return differences
 
     def _renew_set_up(self, inputs: Mapping[ModuleVariable, bytes]) -> None:
         """Drop what calls have computed here from values that the program has changed since.
@@ -159,16 +213,38 @@ class _Follower:
         The program would do that by `cache_clear()` or by assigning None, which leaves no trace if it has run no call itself.
         """
         for variable, digest in inputs.items():
-            value = variable.read()
-            state = self._states.get(variable)
-            if state is None:  # the mapped function itself is memoized
-                state = self._states[variable] = _State(value, b"", (b"", 0), None, b"")
-            if state.inputs not in (None, digest):
-                if type(value) is MEMOIZED:
-                    value.cache_clear()
-                elif state.blank is not None:
-                    variable.write(copy.copy(state.blank[0]))
-            state.inputs = digest
+            if self._inputs.setdefault(variable, digest) == digest:
+                continue
+            self._inputs[variable] = digest
+            if type(value := variable.read()) is MEMOIZED:
+                value.cache_clear()
+            elif variable in self._states:
+                variable.write(as_it_is_now(self._states[variable].initial))
+
+
+def _first_state(offer: Offer, modules: Collection[str], attributes_set_up: Collection[str]) -> _State:
+    """Examine this process's own value of a variable."""
+    value = offer.variable.read()
+    digest = fingerprint(value, modules).digest
+    may_be_equal = digest != offer.digest and offer.second_digest
+    is_equal = may_be_equal and second_look(value, modules, attributes_set_up) == offer.second_digest
+    return _State(value, digest, (offer.digest if is_equal else digest, 0), _initial(offer), digest)
+
+
+def _initial(offer: Offer) -> Any:
+    value = offer.variable.read()
+    return value if offer.kept is Kept.NEVER and not is_blank(value) else as_it_is_now(value)
+
+
+def _is_kept(offer: Offer, state: _State, modules: Collection[str], *, is_first: bool) -> bool:
+    """Return whether this process keeps its own value, although the program has another."""
+    if offer.is_of_initializer and not is_first:
+        is_edited = fingerprint(offer.variable.read(), modules).digest != state.digest_here
+        if is_edited or offer.kept is Kept.AFTER_FIRST:
+            return True
+    if offer.kept is Kept.IF_EMPTY:
+        return is_blank(state.initial) and isinstance(state.initial, FILLABLE)
+    return offer.kept is Kept.ALWAYS or (offer.kept is Kept.IF_BLANK and is_blank(state.initial))
 
 
 def _value_of(offer: Offer, state: _State, modules: Collection[str]) -> tuple[Any, str]:
@@ -183,45 +259,6 @@ def _value_of(offer: Offer, state: _State, modules: Collection[str]) -> tuple[An
         return offer.pickled.load(), ""
     except Exception as error:  # a class's own `__setstate__` may raise anything
         return None, f"it cannot be unpickled: {type(error).__name__}: {error}"
-
-
-def _copy_if_blank(value: Any) -> tuple[Any] | None:
-    if not is_blank(value):
-        return None
-    return (value if value is ABSENT else copy.copy(value),)
-
-
-def _is_set_up(offer: Offer, state: _State) -> bool:
-    """Return whether the calls set a variable up in each process. A table of settings, unlike a memo, starts with entries."""
-    if state.blank is None or offer.set_up is SetUp.NONE:
-        return False
-    return offer.set_up is SetUp.ASSIGNED or isinstance(state.blank[0], FILLABLE)
-
-
-def _is_changed(variable: ModuleVariable, state: _State, modules: Collection[str]) -> bool:
-    """Return whether code in this process has changed a variable since the latest offer was applied."""
-    return fingerprint(variable.read(), modules).digest != state.digest_here
-
-
-def _belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
-    """Return whether two values differ only because each import has used its process id, or made a temporary folder.
-
-    Processes that shared such a value would overwrite each other's files.
-    """
-    if type(own) is not type(offered) or not isinstance(own, int | str | PurePath) or own == offered:
-        return False
-    if str(offered).replace(str(program_pid), str(os.getpid())) == str(own):
-        return True
-    return len(str(own)) == len(str(offered)) and _is_temporary(str(own)) and _is_temporary(str(offered))
-
-
-def _is_temporary(path: str) -> bool:
-    """Return whether a path is in a file or folder that `tempfile` has made. Only their owner has access to those."""
-    folder = tempfile.gettempdir()
-    if not path.startswith(folder + os.sep):
-        return False
-    made = Path(folder, path.removeprefix(folder + os.sep).partition(os.sep)[0])
-    return made.exists() and not made.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
 
 
 _FOLLOWER: Final = _Follower()

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import hashlib
-import math
 import os
 import pickle
 import sys
@@ -25,6 +24,7 @@ from agentflow.execution.module_variables.comparing import (
     Pickled,
     fingerprint,
     outline,
+    second_look,
     store,
 )
 from agentflow.execution.module_variables.finding import (
@@ -36,11 +36,12 @@ from agentflow.execution.module_variables.finding import (
     variables_reached,
     variables_written,
 )
-from agentflow.execution.module_variables.following import ModuleValues, Offer, SetUp
+from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers
+from agentflow.execution.module_variables.per_process import Settings, settings_in
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.reach import ABSENT
+from agentflow.introspection.reach import ABSENT, SCALARS
 from agentflow.objects.temporary_values import TemporaryValue
 
 TRUSTED_AFTER: Final = 3
@@ -61,11 +62,14 @@ class _Known:
     fingerprint: Fingerprint
     replacements: int = 0
     """How often it has got another object, where the fingerprint may not show that."""
-    equal_comparisons: float = 0
+    equal_comparisons: int = 0
+    has_changed: bool = False
     compare_at: float = 0.0
     pickled: Pickled | None = None
     files: Sequence[TemporaryValue] = ()
     obstacle: str = ""
+    second_digests: dict[frozenset[str], bytes] = dataclasses.field(default_factory=dict)
+    """Its `second_look`, by the attributes that the calls set up."""
     latest_run: weakref.ref[Offered] | None = None
 
 
@@ -112,9 +116,15 @@ class ModuleOffers:
                     known[variable] = self._examine(variable, search, is_single=is_single)
                 search.add(part for variable in new for part in known[variable].fingerprint.code)
             self._classes.update(each for each in search.code if isinstance(each, type) and variable_of(each))
+            # The search cannot find what is gone, as for `getattr(config, "RATE", 2)`.
+            for variable in [
+                each for each in self._known if each.module in search.modules and each not in known
+            ]:
+                if variable.read() is ABSENT:
+                    known[variable] = self._examine(variable, search, is_single=is_single)
             if not known:
                 return None
-            return self._offer(known, search, of_initializer=variables_reached([initializer]))
+            return self._offer(known, search, CodeSearch([initializer]))
 
     def _examine(self, variable: ModuleVariable, search: CodeSearch, *, is_single: bool) -> _Known:
         """Bring the record of a variable up to date."""
@@ -138,9 +148,10 @@ class ModuleOffers:
             new.replacements = old.replacements + is_replaced
             if found.digest == old.fingerprint.digest and not is_replaced:
                 new.equal_comparisons = old.equal_comparisons + 1
-                new.pickled, new.files = old.pickled, old.files
+                new.has_changed = old.has_changed
+                new.pickled, new.files, new.second_digests = old.pickled, old.files, old.second_digests
             else:
-                new.equal_comparisons = -math.inf
+                new.has_changed = True
                 # Only now is it known that a process lacks the value, which is then worth any time.
                 if found.obstacle == TOO_LARGE and not is_set_up:
                     new.obstacle = ""
@@ -153,16 +164,12 @@ class ModuleOffers:
         return new
 
     def _offer(
-        self,
-        known: dict[ModuleVariable, _Known],
-        search: CodeSearch,
-        of_initializer: Collection[ModuleVariable],
+        self, known: dict[ModuleVariable, _Known], search: CodeSearch, initializer: CodeSearch
     ) -> Offered:
-        set_up = {
-            variable: SetUp.ASSIGNED if written.assigners else SetUp.FILLED
-            for variable, written in search.written.items()
-            if variable in known and not _is_setting(variable, written, known)
-        }
+        of_initializer = set(initializer.new_variables())
+        attributes = search.attributes_set_up()
+        kept = {each: _when_kept(each, written, known) for each, written in search.written.items()}
+        kept |= {each: Kept.AFTER_FIRST for each in of_initializer if initializer.may_assign(each)}
 
         def inputs_of(code: Iterable[Any]) -> bytes:
             """Return a digest of the values from which some code may compute a part of the set-up."""
@@ -177,16 +184,17 @@ class ModuleOffers:
             offer = Offer(
                 variable=variable,
                 digest=record.fingerprint.digest,
+                second_digest=_second_digest(variable, record, search.modules, attributes),
                 replacements=record.replacements,
                 pickled=record.pickled,
                 obstacle="" if record.pickled else record.obstacle,
-                set_up=set_up.get(variable, SetUp.NONE),
+                kept=kept.get(variable, Kept.NEVER),
+                settings=_settings_of(variable, search.written.get(variable)),
+                is_named=search.names(variable),
                 is_of_initializer=variable in of_initializer,
             )
             offers.append(offer)
-        derived = {
-            variable: written.writers for variable, written in search.written.items() if variable in known
-        }
+        derived = {each: written.writers for each, written in search.written.items()}
         for helper in search.code:
             if type(helper) is MEMOIZED and (name := variable_of(helper)):
                 derived[name] = [helper]
@@ -194,13 +202,11 @@ class ModuleOffers:
         inputs = {each: inputs_of(code) for each, code in derived.items() if each not in of_initializer}
 
         files = [file for record in known.values() for file in record.files]
-        blob = self._blobs.add(memoryview(pickle.dumps((offers, inputs))))
+        blob = self._blobs.add(memoryview(pickle.dumps(Offers(offers, inputs, attributes, os.getpid()))))
         if isinstance(blob, TemporaryValue):
             files.append(blob)
         token = os.urandom(12)
-        offered = Offered(
-            ModuleValues(token, os.getpid(), blob if isinstance(blob, bytes) else blob.path), files
-        )
+        offered = Offered(ModuleValues(token, blob if isinstance(blob, bytes) else blob.path), files)
         for record in known.values():
             record.latest_run = weakref.ref(offered)
         return offered
@@ -211,17 +217,42 @@ class ModuleOffers:
             self._known.clear()
 
 
-def _is_setting(variable: ModuleVariable, written: Written, known: Mapping[ModuleVariable, _Known]) -> bool:
-    """Return whether the program may have chosen the value of a variable that the calls' own code writes too."""
-    if type(variable.read()) in (int, float, str) and not variable.name.startswith("_"):
-        return True
+def _when_kept(variable: ModuleVariable, written: Written, known: Mapping[ModuleVariable, _Known]) -> Kept:
+    """Decide whether a variable that the calls' own code writes is their set-up, or a setting of the program."""
     for setter in setters_of(variable, written):
         # A process that has one of them does not call the setter, so it must get all. A flag alone guards something else.
-        together = [each for each in variables_written([setter]) if each in known]
+        together = [each for each in {variable, *variables_written([setter])} if each in known]
         has_data = any(type(each.read()) is not bool for each in together)
-        if variable in together and has_data and all(known[each].pickled for each in together):
-            return True
-    return False
+        if has_data and all(known[each].pickled for each in together):
+            return Kept.NEVER
+    kind = type(variable.read())
+    # Of several variables, one may say that the others are ready.
+    has_companions = len(variables_written(written.writers)) > 1
+    if has_companions or kind is bool:
+        return Kept.ALWAYS
+    if not written.assigners:
+        return Kept.IF_EMPTY
+    if variable.name.startswith("_"):
+        return Kept.ALWAYS
+    return Kept.NEVER if kind in (int, float, str) else Kept.IF_BLANK
+
+
+def _settings_of(variable: ModuleVariable, written: Written | None) -> Settings:
+    """Return the settings in a model or a singleton. The entries of a memo may differ from one call to the next."""
+    value = variable.read()
+    is_table_of_singletons = type(value) is dict and isinstance(next(iter(value), None), type)
+    return settings_in(value) if written and (written.assigners or is_table_of_singletons) else {}
+
+
+def _second_digest(
+    variable: ModuleVariable, known: _Known, modules: Collection[str], attributes: frozenset[str]
+) -> bytes:
+    value = variable.read()
+    if known.fingerprint.weight_bytes > SMALL_BYTES or type(value) in SCALARS or value is ABSENT:
+        return b""
+    if attributes not in known.second_digests:
+        known.second_digests[attributes] = second_look(value, modules, attributes)
+    return known.second_digests[attributes]
 
 
 def _needs_no_comparison(known: _Known, value: Any, *, is_single: bool, is_set_up: bool) -> bool:
@@ -234,5 +265,5 @@ def _needs_no_comparison(known: _Known, value: Any, *, is_single: bool, is_set_u
         return is_set_up or found.weight_bytes > COMPARED_BYTES
     # The runs of a stream overlap, and those of a loop of submissions have one call each.
     is_in_series = is_single or (known.latest_run is not None and known.latest_run() is not None)
-    is_trusted = known.equal_comparisons >= TRUSTED_AFTER
+    is_trusted = known.equal_comparisons >= TRUSTED_AFTER and not known.has_changed
     return is_in_series and is_trusted and time.monotonic() < known.compare_at

@@ -53,7 +53,7 @@ def _load(
     for ambient in program_modules:
         importlib.import_module(ambient.module)
     for values in all_values:
-        if unsent := values.follow():
+        if unsent := values.follow().unsent:
             return unsent[0].variable.module
     # They are compared after all imports, since importing one module may change another.
     for ambient in program_modules:

@@ -30,8 +30,9 @@ from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.global_generators import is_own_generator
 from agentflow.introspection.global_names import loaded_globals
 from agentflow.introspection.parameter_writes import writes_to
-from agentflow.introspection.reach import ABSENT, Links, parts_of
+from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, Links, parts_of
 from agentflow.objects.container_writes import change_container
+from agentflow.objects.sizes import is_pandas
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import CHANGED_COPY
 
@@ -228,8 +229,10 @@ class CopyWatch:
             )
         elif any(_is_counter(each, read) for each in changed):
             advice = ", and the values of a counter repeat. Return what you want to keep, and pass each call its number"
-        else:
+        elif all(isinstance(value, (*CONTAINERS, *SCALARS)) or is_pandas(value) for value in values):
             advice = ". Return what you want to keep"
+        else:  # an object may keep either anywhere
+            advice = ", and any random values or counts that it gives repeat. Return what you want to keep"
         if remedies.allows_threads:
             advice += (
                 '; or write executor="threads", where calls share your variables, with max_running=1 if they could '

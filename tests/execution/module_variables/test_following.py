@@ -32,6 +32,26 @@ CHANGES = {
         "config.get = config.make(value)",
     ),
     "by name": ("RATE = 2", "getattr(config, 'RA' + 'te'.upper())", "vars(config).update(RATE=value)"),
+    "through globals()": (
+        "RATE = 2\ndef get(name): return globals()[name]",
+        "config.get('RA' + 'TE'[:9])",
+        "config.RATE = value",
+    ),
+    "through vars()": (
+        "class C: A = 2",
+        "sum(v for k, v in vars(config.C).items() if k.isupper())",
+        "config.C.A = value",
+    ),
+    "by a class method": (
+        "class C:\n _s = {}\n @classmethod\n def load(cls, n): cls._s.update(n=n)\n @classmethod\n def get(cls): return cls._s['n']",
+        "config.C.get()",
+        "config.C.load(value)",
+    ),
+    "behind singledispatch": (
+        "import functools\nRATE = 2\n@functools.singledispatch\ndef get(_): pass\n@get.register\ndef _(n: int): return RATE",
+        "config.get(1)",
+        "config.RATE = value",
+    ),
     "behind a table": ("RATE = 2\nT = {'a': lambda: RATE}", "config.T['a']()", "config.RATE = value"),
     "behind an object": (
         "RATE = 2\nclass A:\n def get(self): return RATE\nT = [A()]",
@@ -49,7 +69,7 @@ CHANGES = {
         "config.S['rate'] = value",
     ),
     "a default that is applied on first use": (
-        "_s = None\ndef load(s):\n global _s\n _s = s\ndef get():\n if _s is None: load([2])\n return _s",
+        "_s = None\ndef load(s):\n global _s\n _s = s\n return _s\ndef get():\n if _s is None: load([2])\n return _s",
         "config.get()",
         "config.load([value])",
     ),
@@ -183,6 +203,17 @@ SET_UPS = {
     "a memo": "_memo = {}\ndef get(): return _memo.setdefault('pid', os.getpid())",
     "an attribute of a class": "class A:\n _it = None\n @classmethod\n def get(cls):\n"
     "  if cls._it is None: cls._it = [os.getpid()]\n  return cls._it[0]\nget = A.get",
+    "a flag that starts true": "_first, _it = True, None\ndef get():\n global _first, _it\n"
+    " if _first: _first, _it = False, [os.getpid()]\n return _it[0]",
+    "a name beside its model": "name = it = None\ndef get():\n global name, it\n"
+    " if name != 'a': name, it = 'a', [os.getpid()]\n return it[0]",
+    "a table of flags": "import threading\n_state = {'ready': False}\ndef get():\n"
+    " if not _state['ready']: threading.main_thread().pid2, _state['ready'] = os.getpid(), True\n"
+    " return threading.main_thread().pid2",
+    "an attribute of an object": "class A:\n it = None\n def get(self):\n  if self.it is None: self.it = os.getpid() + 0.5\n"
+    "  return int(self.it)\n_a = A()\ndef get(): return _a.get()",
+    "a model with times": "import time, uuid\n_it = None\ndef get():\n global _it\n"
+    " if _it is None: _it = {'pid': os.getpid(), 'at': time.time(), 'id': uuid.uuid4().hex}\n return _it['pid']",
     "the process's id": "PID = os.getpid()\ndef get(): return PID",
     "a file named after it": "NAME = f'out-{os.getpid()}.txt'\ndef get(): return int(NAME[4:-4])",
 }
@@ -230,6 +261,10 @@ UNTOUCHED = {
     "NumPy's generator": "import numpy\nthing = {'rng': numpy.random.default_rng()}",
     "the environment": "from os import environ as thing",
     "a stream": "from sys import stdout as thing",
+    "a set within an object": "class A: pass\nthing = A()\nthing.words = set(map(str, range(50)))",
+    "a UUID": "import uuid\nthing = f'part-{uuid.uuid4()}.txt'",
+    "a decorator's object": "import functools, time\nclass A:\n def __init__(self, fn):\n  functools.update_wrapper(self, fn)\n"
+    "  self.at = time.time()\n def __call__(self): pass\n@A\ndef thing(): pass",
     "a logger": "import logging\nthing = logging.getLogger(__name__)",
     "a table of lambdas": "thing = {'a': lambda: thing}",
     "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nthing = os.path.join(holder.name, 'a')",
@@ -258,6 +293,10 @@ def test_a_generator_that_the_program_has_seeded_arrives(project, cluster):
 UNSENDABLE = {
     "assigned": ("thing = None", "config.thing = threading.Lock()"),
     "edited": ("import threading\nthing = {'lock': threading.Lock(), 'rate': 2}", "config.thing['rate'] = 3"),
+    "a float": (
+        "import threading\nthing = {'lock': threading.Lock(), 'rate': 0.5}",
+        "config.thing['rate'] = 0.2",
+    ),
     "not loadable": (
         "thing = None",
         "class A:\n def __reduce__(self): return int, ('x',)\nconfig.thing = A()",
@@ -273,6 +312,34 @@ def test_what_cannot_be_sent_gets_one_warning_that_names_it(project, cluster, so
     assert set(results) == {3}
     assert warning.startswith("`config.thing` has another value in your program")
     assert project.map(cluster, "config.use")[1] == []
+
+
+SINGLETONS = {
+    "a global": "_it = None\ndef get():\n global _it\n if _it is None: _it = A()\n return _it",
+    "by __new__": "class B(A):\n _it = None\n def __new__(cls):\n  if cls._it is None: cls._it = A()\n  return cls._it\nget = B",
+    "by a metaclass": "class M(type):\n _all = {}\n def __call__(cls):\n  if cls not in cls._all: cls._all[cls] = A()\n"
+    "  return cls._all[cls]\nclass get(metaclass=M): pass",
+    "by class": "_all = {}\ndef get():\n if A not in _all: _all[A] = A()\n return _all[A]",
+}
+
+
+@pytest.mark.parametrize("source", SINGLETONS.values(), ids=SINGLETONS)
+def test_an_edit_of_what_the_calls_set_up_for_themselves_is_warned_of(project, cluster, source):
+    project.write(
+        config=f"class A:\n def __init__(self): self.rate = 2\n{source}\ndef use(_): return get().rate"
+    )
+    project.run("config.get()")
+    assert project.map(cluster, "config.use") == ([2] * 3, [])
+    project.run("config.get().rate = 10")
+    _, [warning] = project.map(cluster, "config.use")
+    assert "has another `rate` in your program" in warning
+
+
+def test_a_setting_that_is_deleted_again_gives_way_to_its_default(project, cluster):
+    project.write(config="").run("def use(_): return getattr(config, 'FEE', 0)\nconfig.FEE = 4")
+    assert project.map(cluster, "use", [0]) == ([4], [])
+    project.run("del config.FEE")
+    assert project.map(cluster, "use", [0]) == ([0], [])
 
 
 def test_a_connection_that_the_program_has_replaced_is_warned_of(project, cluster):
@@ -338,6 +405,20 @@ def test_the_values_reach_the_pool_of_a_call_and_the_users_own_pool(project):
     pool = ProcessPoolExecutor(1, get_context("spawn"))
     with pool, af.Cluster(masters=1, executor=pool) as cluster:
         assert project.map(cluster, "config.use") == ([10] * 3, [])
+
+
+def test_an_initializer_that_the_program_has_called_too_gets_no_warning_and_wins_with_the_files_value(
+    project,
+):
+    project.write(config="LOCK, JOBS = None, 1")
+    project.run("import threading\ndef set_up(): config.LOCK, config.JOBS = threading.Lock(), 1\nset_up()")
+    project.run("def use(_): return config.LOCK.locked(), config.JOBS")
+    with af.Cluster(
+        masters=1, executor="processes", max_workers=1, initializer=project.get("set_up")
+    ) as cluster:
+        for jobs in (1, 8):
+            project.run(f"config.JOBS = {jobs}")
+            assert project.map(cluster, "use", [0]) == ([(False, 1)], [])
 
 
 def test_results_are_cached_by_the_values_of_their_submission(project, tmp_path):

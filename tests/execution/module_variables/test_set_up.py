@@ -4,6 +4,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
+from agentflow.execution.cache.set_up import MEMO_FILES
 
 GET = "def get():\n global {0}\n if {0} is None: {0} = load()\n return {0}"
 
@@ -18,6 +19,10 @@ SET_UPS = {
     "a memo": "_models = {}\ndef get(name='a'):\n if name not in _models: _models[name] = load()\n return _models[name]",
     "a counter": "_model, _calls = None, 0\ndef get():\n global _model, _calls\n _calls += 1\n"
     " if _model is None: _model = load()\n return _model",
+    "in two steps": "_model = None\ndef get(device='cpu'):\n global _model\n if _model is None:\n  _model = {'new': 1}\n"
+    "  _model.update(load())\n return _model",
+    "a sentinel": "_model = UNSET = object()\ndef get():\n global _model\n if _model is UNSET: _model = load()\n return _model",
+    "a placeholder": "_s = {'it': None}\ndef get():\n if _s['it'] is None: _s['it'] = load()\n return _s['it']",
     "a class": "class A:\n _it = None\n @classmethod\n def get(cls):\n  if cls._it is None: cls._it = load()\n"
     "  return cls._it\ndef get(): return A.get()",
 }
@@ -100,7 +105,7 @@ def test_a_model_that_the_program_has_changed_is_not_taken_for_the_loaded_one(pr
     results, hits, texts = outcome(project, cluster)
     assert hits == 0
     if results != [0, 5, 10, 15]:  # a process keeps its own model
-        assert "`config._model` is set up differently" in texts[0]
+        assert "`config._model` is set up differently" in texts[-1]
         assert outcome(project, cluster)[1] == 0
 
 
@@ -110,6 +115,65 @@ def test_a_public_variable_that_is_assigned_again_is_no_set_up(project, cluster)
     )
     _, _, texts = outcome(project, cluster, range(1, 200))
     assert ["`best`" in text for text in texts] == [True]
+
+
+def test_an_edited_singleton_does_not_get_the_results_of_another(project, cluster):
+    source = "_all = {}\ndef get():\n if int not in _all: _all[int] = load()\n return _all[int]"
+    project.write(config=LOADS + source + USE).run("config.get()['weight'] = 5")
+    results, _, _ = outcome(project, cluster)
+    assert outcome(project, cluster)[1] == (4 if results == [0, 5, 10, 15] else 0)
+
+
+def test_an_edit_of_a_client_that_cannot_be_compared_is_noticed(project, cluster):
+    project.write(
+        config="def load(): return {'weight': 3, 'rows': (n for n in [1])}\n" + SET_UPS["private"] + USE
+    )
+    outcome(project, cluster)
+    project.run("config.get()['weight'] = 5")
+    assert outcome(project, cluster)[1] == 0
+
+
+def test_a_result_depends_on_the_file_of_a_memos_entry_that_another_call_has_read(project, cluster, tmp_path):
+    for key in range(40):
+        (tmp_path / f"{key}.in").write_text("1")
+    source = f"_read = {{}}\ndef use(n):\n if n // 2 not in _read:\n  with open(f'{tmp_path}/{{n // 2}}.in') as file:\n"
+    project.write(config=source + "   _read[n // 2] = file.read()\n return _read[n // 2]")
+    outcome(project, cluster, range(80))
+    (tmp_path / "39.in").write_text("22")
+    assert outcome(project.restarted(), cluster, range(80))[0][-2:] == ["22", "22"]
+
+
+def test_a_memo_of_very_many_files_stops_the_storing_and_says_so(project, cluster, tmp_path):
+    source = f"_read = {{}}\ndef use(n):\n if n not in _read: _read[n] = os.path.exists(f'{tmp_path}/{{n}}')\n return _read[n]"
+    project.write(config="import os\n" + source)
+    _, _, [text] = outcome(project, cluster, range(MEMO_FILES + 5))
+    assert "`config._read` from more than" in text
+
+
+STATES = {
+    "a set": "_seen = set()\ndef use(n):\n is_new = n not in _seen\n _seen.add(n)\n return is_new",
+    "a number": "_next = 0\ndef use(n):\n global _next\n _next += 1\n return _next",
+}
+
+
+@pytest.mark.parametrize("source", STATES.values(), ids=STATES)
+def test_no_result_is_stored_from_private_state_that_threads_keep_changing(project, tmp_path, source):
+    project.write(config=source)
+    with af.Cluster(masters=1, cache=tmp_path) as cluster:
+        _, [warning] = project.map(cluster, "config.use", max_running=1)
+        assert "changed after" in warning
+        assert cluster.cache.entries().empty
+
+
+def test_a_model_that_the_program_switches_during_a_run_is_not_taken_for_set_up(project, tmp_path, gate):
+    source = "_it = None\ndef switch(n):\n global _it\n _it = [n]\ndef use(_):\n if _it is None: switch(1)\n return _it[0]"
+    project.write(config=source).run("config.switch(2)")
+    with af.Cluster(masters=1, cache=tmp_path) as cluster, project.warnings() as texts:
+        run = cluster.submit(project.get("config.use"), cluster.submit(gate.passed, cache=af.Option(False)))
+        project.run("config.switch(10)")
+        gate.open()
+        assert run.result(timeout=SOON) == 10
+    assert ["may be mixed" in text for text in texts] == [True]
 
 
 def test_a_seeded_generator_is_warned_of_whatever_its_name(project):

@@ -34,8 +34,8 @@ Definition: TypeAlias = tuple[str, str, int]
 KNOWN_MEMOS: Final[set[Definition]] = set()
 """The `definition_of` the code of memoized functions, which may be methods or closures. Any thread adds to it."""
 
-KNOWN_LOADERS: Final[dict[Definition, Callable[[], bool]]] = {}
-"""Likewise for the functions that keep what they load in a variable, each with whether it is doing so; see `set_up`."""
+KNOWN_LOADERS: Final[dict[Definition, dict[object, Callable[[], bool]]]] = {}
+"""Likewise for the functions that keep what they load in variables, with whether they are loading each; see `set_up`."""
 
 
 class Caller(NamedTuple):
@@ -80,7 +80,7 @@ def caller(skipped: int = 0) -> Caller:
             user = user or frame
             if name := memo_name(code, frame.f_globals):
                 memos.append(name)
-            elif KNOWN_LOADERS and KNOWN_LOADERS.get(definition_of(code), bool)():
+            elif KNOWN_LOADERS and _is_loading(code):
                 memos.append(name_of_code(code))
         elif user is None and not module.startswith(_HOOKS):
             if module == "asyncio.events":  # what runs the event loop has no part in this
@@ -90,6 +90,10 @@ def caller(skipped: int = 0) -> Caller:
             between.append(frame)
         frame = frame.f_back
     return Caller(between, user, False, memos)
+
+
+def _is_loading(code: CodeType) -> bool:
+    return any(test() for test in list(KNOWN_LOADERS.get(definition_of(code), {}).values()))
 
 
 def definition_of(code: CodeType) -> Definition:

@@ -1,0 +1,100 @@
+"""Tells a value that differs in each process from one that the program has changed."""
+
+from __future__ import annotations
+
+import os
+import re
+import stat
+import tempfile
+import uuid
+from pathlib import Path, PurePath
+from types import SimpleNamespace
+from typing import Any, Final, TypeAlias
+
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.introspection.attributes import own_attributes
+
+SETTING_DIGITS: Final = 6
+"""A float with more significant digits is taken for a time or a measurement. People write shorter ones."""
+
+_RANDOM_UUID: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+
+_MAX_ENTRIES: Final = 256
+
+_MAX_CHARS: Final = 1000
+
+Settings: TypeAlias = dict[tuple[str, ...], Any]
+"""Plain values, by the names that lead to them."""
+
+
+def entries_of(value: Any) -> dict[Any, Any]:
+    """Return the public entries of a short dict, or the public attributes of one of the user's objects."""
+    kind = type(value)
+    entries: Any = {}
+    if issubclass(kind, dict) and len(value) <= _MAX_ENTRIES:
+        entries = dict(value)
+    elif kind is SimpleNamespace or (is_local(kind.__module__) and not issubclass(kind, type)):
+        entries = own_attributes(value)
+    return {
+        name: entry for name, entry in entries.items() if not (type(name) is str and name.startswith("_"))
+    }
+
+
+def is_setting(value: Any) -> bool:
+    """Return whether a value looks like one that a person has chosen.
+
+    Examples
+    --------
+    >>> list(map(is_setting, ["fast", 0.25, 1_700_000_000.123, [1]]))
+    [True, True, False, False]
+    """
+    if type(value) is float:
+        return float(f"{value:.{SETTING_DIGITS}g}") == value
+    return value is None or type(value) is int or (type(value) is str and len(value) <= _MAX_CHARS)
+
+
+def settings_in(value: Any, depth: int = 3) -> Settings:
+    """Return the settings among the entries or attributes of a value, and among theirs.
+
+    Examples
+    --------
+    >>> settings_in({"db": {"port": 1}, "rows": [], int: {"is_on": True}})
+    {('db', 'port'): 1, ('int', 'is_on'): True}
+    """
+    found: Settings = {}
+    for key, entry in entries_of(value).items():
+        name = key.__name__ if isinstance(key, type) else key
+        if type(name) is not str or len(found) >= _MAX_ENTRIES:
+            continue
+        if type(entry) is bool or is_setting(entry):
+            found[name,] = entry
+        elif depth > 1:
+            found |= {(name, *path): inner for path, inner in settings_in(entry, depth - 1).items()}
+    return found
+
+
+def belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
+    """Return whether two values differ only because each import has used its process id, a UUID or a temporary folder.
+
+    Processes that shared such a value would overwrite each other's files.
+    """
+    if (
+        type(own) is not type(offered)
+        or not isinstance(own, int | str | PurePath | uuid.UUID)
+        or own == offered
+    ):
+        return False
+    if str(offered).replace(str(program_pid), str(os.getpid())) == str(own):
+        return True
+    if _RANDOM_UUID.sub("", str(own)) == _RANDOM_UUID.sub("", str(offered)):
+        return len(str(own)) == len(str(offered))
+    return len(str(own)) == len(str(offered)) and _is_temporary(str(own)) and _is_temporary(str(offered))
+
+
+def _is_temporary(path: str) -> bool:
+    """Return whether a path is in a file or folder that `tempfile` has made. Only their owner has access to those."""
+    folder = tempfile.gettempdir()
+    if not path.startswith(folder + os.sep):
+        return False
+    made = Path(folder, path.removeprefix(folder + os.sep).partition(os.sep)[0])
+    return made.exists() and not made.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
