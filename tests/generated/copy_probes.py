@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import os
 
 import probes
 from comparing import require
@@ -65,7 +66,9 @@ def arrives_or_warns(name, read):
     require(len(of_copies) <= 1, "repeated warning", f"{len(of_copies)} warnings name {name}")
     if of_copies:
         require(is_equal(read(), before), "false warning", f"{name} has changed, though a warning denies it")
-    else:
+        trial.written_copies.add(name)
+    # After a restart, the results of calls that were warned of come from the cache.
+    elif not (name in trial.written_copies and os.path.isdir("cache")):
         require(is_equal(read(), in_loop), "lost write", f"{name} is unlike the loop's, without a warning")
 
 

@@ -62,6 +62,8 @@ class Trial:
     is_oracle: bool = True
     expected: collections.deque = dataclasses.field(default_factory=collections.deque)
     warned: list = dataclasses.field(default_factory=list)
+    written_copies: set = dataclasses.field(default_factory=set)
+    """The variables whose lost writes have been warned of."""
     stderr: io.StringIO = dataclasses.field(default_factory=io.StringIO)
     """What was shown since the last audit."""
     started: float = 0.0
