@@ -18,7 +18,7 @@ How a run uses the cache:
 An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
 
 `ambient` keeps out the results of a process whose environment or modules are not those that the key describes.
-`set_up` lets in those of calls that load a model on first use.
+`set_up` and `set_up_state` let in those of calls that load a model on first use.
 `writes` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
 `outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that
 unasked when a slow map finds nothing.

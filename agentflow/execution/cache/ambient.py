@@ -20,7 +20,8 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.set_up import MEMO_FILES, SetUpState, replacing
+from agentflow.execution.cache.set_up import replacing
+from agentflow.execution.cache.set_up_state import MEMO_FILES, SetUpState
 from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
 from agentflow.task_output.log_records import process_id
 
@@ -135,7 +136,7 @@ def _digest(module: str, names: Sequence[str], set_up: Iterable[SetUpState]) -> 
 
 
 def digest_anywhere(value: Any, replaced: Replaced) -> bytes:
-    """Implement `set_up.Digester`, with the same result in each process that has an equal value."""
+    """Implement `Digester`, with the same result in each process that has an equal value."""
     hashed = _Hash(Budget(math.inf))
     hashed.replaced = replaced
     try:

@@ -2,7 +2,7 @@
 
 A key has such a variable as it was at submission, and the calls then change it. The *set-up* of some code is the variables
 of imported modules that it writes, and that are private, or were unset or None. `SetUp` hides their changes from the
-program's checks, and `SetUpState` from those of another process.
+program's checks, and `set_up_state` from those of another process.
 
 Invariant: a value is hidden only while the variables and the code that its writers read are those of the key. Their arguments
 are not compared.
@@ -11,21 +11,15 @@ are not compared.
 from __future__ import annotations
 
 import dataclasses
-import functools
-import itertools
 import os
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextvars import ContextVar
+from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple, TypeAlias
-
-import msgspec
+from typing import Any, Final
 
 from agentflow.execution.cache.fingerprints.code_hash import Replaced
 from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
-from agentflow.execution.cache.observing.callers import KNOWN_LOADERS, Definition, definition_of, name_of_code
-from agentflow.execution.cache.observing.memo_files import files_of_memo, forget_outdated
+from agentflow.execution.cache.set_up_state import Digester, SetUpState, first_entries, loaders_of
 from agentflow.execution.module_variables.finding import (
     FILLABLE,
     ModuleVariable,
@@ -39,14 +33,6 @@ from agentflow.execution.module_variables.finding import (
 from agentflow.execution.submission.definitions import functions_in, is_users_function
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import ABSENT
-
-MEMO_FILES: Final = 256
-"""The files that a function reads to fill a memo count for all later calls. Beyond this many, those are not stored."""
-
-_COMPARED_ENTRIES: Final = 16
-
-Digester: TypeAlias = Callable[[Any, Replaced], bytes]
-"""Returns the digest of a value with some variables replaced; empty bytes if it is incomparable."""
 
 
 def replacing(values: Mapping[ModuleVariable, Any]) -> Replaced:
@@ -94,6 +80,14 @@ def earlier_set_up(code: Any, digester: Digester) -> dict[ModuleVariable, Any]:
         return {}
     digest = digester(code, replacing(blanks))
     return blanks if all(digest in record.codes for record in untouched.values()) else {}
+
+
+def _is_set_up_since(initial: Any, value: Any) -> bool:
+    if is_blank(initial):
+        return not is_blank(value)
+    if type(initial) is bool:  # a flag such as `_is_first = True`
+        return value is not initial
+    return _length(value) != _length(initial)  # a memo that had entries
 
 
 def _is_as_recorded(value: Any, record: _Record) -> bool:
@@ -169,12 +163,7 @@ class SetUp:
         """
         for variable, initial in self.initial.items():
             value = variable.read()
-            is_unchanged = (
-                is_blank(value)
-                if is_blank(initial)
-                else type(value) is not bool and _length(value) == _length(initial)
-            )
-            if is_unchanged:
+            if not _is_set_up_since(initial, value):
                 continue
             record = _records.get(variable)
             if record is None or not _is_as_recorded(value, record):
@@ -213,9 +202,9 @@ class SetUp:
                 variable=variable,
                 digest=digester(value, {}) if is_read and not is_blank(value) else b"",
                 needs_same_value=is_read and bool(written.assigners) and not is_blank(value),
-                entries=_first_entries(value, digester) if is_read and not written.assigners else (),
+                entries=first_entries(value, digester) if is_read and not written.assigners else (),
                 inputs=digester(written.writers, hidden) if is_read else b"",
-                loaders=_loaders_of(written) if is_read else (),
+                loaders=loaders_of(written) if is_read else (),
                 token=os.urandom(12),
             )
             states.append(state)
@@ -227,117 +216,3 @@ class SetUp:
             return variable in self.initial and not setters_of(variable, written)
         # A trial call in the program may have loaded it. A public number is a counter.
         return variable in self.initial or not isinstance(self._values[variable], int | float)
-
-
-def _first_entries(memo: Any, digester: Digester) -> tuple[tuple[bytes, bytes], ...]:
-    """Return the digests of a dict's first keys and values. A table of singletons, which a program may edit, has few."""
-    items = itertools.islice(memo.copy().items(), _COMPARED_ENTRIES) if type(memo) is dict else ()
-    return tuple(
-        (digester(getattr(key, "__qualname__", key), {}), digester(entry, {}))
-        for key, entry in items
-        if not is_blank(entry)
-    )
-
-
-class Loader(NamedTuple):
-    """A function that writes a variable of the set-up. Stored runs refer to it by name."""
-
-    definition: Definition
-    memo_name: str
-    fills: bool
-
-
-def _loaders_of(written: Written) -> tuple[Loader, ...]:
-    return tuple(
-        Loader(definition_of(fn.__code__), name_of_code(fn.__code__), fn in written.fillers)
-        for fn in written.writers
-    )
-
-
-_unset_at_start: Final[ContextVar[frozenset[ModuleVariable]]] = ContextVar(
-    "agentflow_unset", default=frozenset()
-)
-"""The variables that were blank when the running call began."""
-
-_REMEMBERED: Final = 1024
-
-_set_up_under: Final[dict[ModuleVariable, bytes]] = {}
-"""For each variable, the `inputs` when this process last had it blank, or equal to the program's."""
-
-_verdicts: Final[dict[bytes, bool]] = {}
-"""By `SetUpState.token`. Any thread changes these two, in single operations."""
-
-
-# Pickled into homes: its module, its name and the order of its fields must stay.
-class SetUpState(msgspec.Struct, frozen=True, array_like=True):
-    """A variable of the set-up, as a key describes it.
-
-    Attributes
-    ----------
-    variable : ModuleVariable
-        The variable.
-    digest : bytes
-        That of the program's value; empty if that is blank.
-    needs_same_value : bool
-        Whether the program may have assigned that value itself. A memo has other entries in each process.
-    entries : tuple
-        The `_first_entries` of a memo. Where a process has the same keys, it must have the same values.
-    inputs : bytes
-        The digest of the functions that write it, with all that they read; empty if no result depends on it.
-    loaders : tuple of Loader
-        These functions.
-    token : bytes
-        It is random, so that each submission is checked anew.
-    """
-
-    variable: ModuleVariable
-    digest: bytes
-    needs_same_value: bool
-    entries: tuple[tuple[bytes, bytes], ...]
-    inputs: bytes
-    loaders: tuple[Loader, ...]
-    token: bytes
-
-    def observe_loaders(self) -> None:
-        """Have the files that set the variable up count for every later call in this process. Call it before a call."""
-        is_unset = is_blank(self.variable.read())
-        others = _unset_at_start.get() - {self.variable}
-        _unset_at_start.set(others | {self.variable} if is_unset else others)
-        for loader in self.loaders:
-            tests = KNOWN_LOADERS.setdefault(loader.definition, {})
-            if self.variable not in tests:
-                tests[self.variable] = functools.partial(_is_loading, self.variable, loader)
-            if is_unset:
-                forget_outdated(loader.memo_name)
-
-    def has_too_many_files(self) -> bool:
-        """Return whether the files of a memo are no longer all recorded."""
-        return any(each.fills and len(files_of_memo(each.memo_name)) > MEMO_FILES for each in self.loaders)
-
-    def fits(self, digester: Digester) -> bool:
-        """Return whether this process's value suits the key. Call it before a call, and afterwards."""
-        value = self.variable.read()
-        if not self.inputs:
-            return True
-        if is_blank(value):
-            _set_up_under[self.variable] = self.inputs
-            return True
-        if (verdict := _verdicts.get(self.token)) is None:
-            if len(_verdicts) >= _REMEMBERED:
-                _verdicts.clear()
-            verdict = not self.needs_same_value and _set_up_under.get(self.variable) == self.inputs
-            if verdict and self.entries:
-                own = dict(_first_entries(value, digester))
-                verdict = all(own.get(key, entry) == entry for key, entry in self.entries)
-            if not verdict and self.digest and digester(value, {}) == self.digest:
-                _set_up_under[self.variable] = self.inputs
-                verdict = True
-            verdict = _verdicts.setdefault(self.token, verdict)
-        return verdict
-
-
-def _is_loading(variable: ModuleVariable, loader: Loader) -> bool:
-    """Return whether a running function that writes a variable may be setting it up."""
-    if loader.fills:
-        return len(files_of_memo(loader.memo_name)) <= MEMO_FILES
-    return variable in _unset_at_start.get()

@@ -227,7 +227,7 @@ class KeySurvey(Survey):
 
 
 def _digest_of(folder: CacheFolder | None, value: Any, replaced: Replaced) -> bytes:
-    """Implement `set_up.Digester` with the digest of a key."""
+    """Implement `set_up_state.Digester` with the digest of a key."""
     survey = Survey(Budget(math.inf), folder)
     survey.replaced = replaced
     try:

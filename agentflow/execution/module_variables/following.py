@@ -11,7 +11,7 @@ import enum
 import pickle
 import threading
 from collections.abc import Collection, Mapping
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.unstored import warning_at
@@ -29,6 +29,9 @@ from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
+
+Versions: TypeAlias = dict[ModuleVariable, tuple[bytes, int]]
+"""The digest and the replacements of some variables."""
 
 
 class Kept(enum.Enum):
@@ -77,8 +80,8 @@ class Offers(NamedTuple):
     """All that a process needs for the calls of one function."""
 
     offers: list[Offer]
-    inputs: dict[ModuleVariable, bytes]
-    """For each part of the set-up and each memoized function, a digest of the variables from which it is computed."""
+    inputs: dict[ModuleVariable, Versions]
+    """For each part of the set-up and each memoized function, the variables from which it is computed."""
     attributes_set_up: frozenset[str]
     program_pid: int
 
@@ -130,11 +133,8 @@ class Differences:
         for path, own in settings_in(offer.variable.read()).items():
             offered = offer.settings.get(path, own)
             # None stands for a part that only one side has loaded so far.
-            if (
-                None not in (own, offered)
-                and own != offered
-                and not belongs_to_process(own, offered, self.program_pid)
-            ):
+            is_different = None not in (own, offered) and own != offered
+            if is_different and not belongs_to_process(own, offered, self.program_pid):
                 return path[-1]
         return ""
 
@@ -158,7 +158,7 @@ class _Follower:
     def __init__(self) -> None:
         self._lock = free_in_children(threading.RLock())
         self._states: dict[ModuleVariable, _State] = {}
-        self._inputs: dict[ModuleVariable, bytes] = {}
+        self._inputs: dict[ModuleVariable, Versions] = {}
         self._token = b""
         self._differences = Differences()
 
@@ -207,15 +207,17 @@ class _Follower:
                 state.digest_here = fingerprint(offer.variable.read(), modules).digest
         return differences
 
-    def _renew_set_up(self, inputs: Mapping[ModuleVariable, bytes]) -> None:
+    def _renew_set_up(self, inputs: Mapping[ModuleVariable, Versions]) -> None:
         """Drop what calls have computed here from values that the program has changed since.
 
         The program would do that by `cache_clear()` or by assigning None, which leaves no trace if it has run no call itself.
         """
-        for variable, digest in inputs.items():
-            if self._inputs.setdefault(variable, digest) == digest:
+        for variable, versions in inputs.items():
+            # Another function may write the variable in another way, from other inputs.
+            earlier = self._inputs.get(variable, {})
+            self._inputs[variable] = earlier | versions
+            if all(earlier.get(each, version) == version for each, version in versions.items()):
                 continue
-            self._inputs[variable] = digest
             if type(value := variable.read()) is MEMOIZED:
                 value.cache_clear()
             elif variable in self._states:

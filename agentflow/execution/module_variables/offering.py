@@ -6,7 +6,6 @@ A value is pickled only when its fingerprint has changed since the cluster's pre
 from __future__ import annotations
 
 import dataclasses
-import hashlib
 import os
 import pickle
 import sys
@@ -14,6 +13,7 @@ import threading
 import time
 import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from types import FunctionType
 from typing import Any, Final
 
 from agentflow.execution.module_variables.comparing import (
@@ -36,7 +36,7 @@ from agentflow.execution.module_variables.finding import (
     variables_reached,
     variables_written,
 )
-from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers
+from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers, Versions
 from agentflow.execution.module_variables.per_process import Settings, settings_in
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.executors.own_modules import OwnModules, module_attribute
@@ -53,13 +53,15 @@ TIME_SHARE: Final = 0.05
 
 @dataclasses.dataclass(eq=False)
 class _Known:
-    """A variable at the latest submission that used it. It keeps no data of the program alive."""
+    """A variable at the latest submission that used it. It keeps no large data of the program alive."""
 
     spec: object
     """That of its module, which a reload replaces."""
     value_id: int
     outline: bytes
     fingerprint: Fingerprint
+    constant: tuple[Any] | None = None
+    """The value itself, if it is small and its fingerprint cannot change."""
     replacements: int = 0
     """How often it has got another object, where the fingerprint may not show that."""
     equal_comparisons: int = 0
@@ -133,6 +135,8 @@ class ModuleOffers:
         old = self._known.get(variable)
         if old is not None and old.spec is not spec:
             old = None
+        if old is not None and old.constant is not None and old.constant[0] is value:
+            return old
         written = search.written.get(variable)
         is_set_up = written is not None and not setters_of(variable, written)
         if old is not None and _needs_no_comparison(old, value, is_single=is_single, is_set_up=is_set_up):
@@ -142,6 +146,9 @@ class ModuleOffers:
         # A model or a memo is hardly ever sent, so little time is spent on it.
         found = fingerprint(value, search.modules, SMALL_BYTES if is_set_up else COMPARED_BYTES)
         new = _Known(spec, id(value), outline(value), found, obstacle=found.obstacle)
+        is_small_scalar = type(value) in SCALARS and found.weight_bytes <= SMALL_BYTES
+        if is_small_scalar or (type(value) is FunctionType and variable_of(value)):
+            new.constant = (value,)
         new.compare_at = began + (time.monotonic() - began) / TIME_SHARE
         if old is not None:
             is_replaced = old.value_id != new.value_id and not found.is_complete
@@ -171,13 +178,10 @@ class ModuleOffers:
         kept = {each: _when_kept(each, written, known) for each, written in search.written.items()}
         kept |= {each: Kept.AFTER_FIRST for each in of_initializer if initializer.may_assign(each)}
 
-        def inputs_of(code: Iterable[Any]) -> bytes:
-            """Return a digest of the values from which some code may compute a part of the set-up."""
-            inputs = [
-                each for each in variables_reached(code) if each in known and each not in search.written
-            ]
-            versions = [(each, known[each].fingerprint.digest, known[each].replacements) for each in inputs]
-            return hashlib.sha256(repr(sorted(versions)).encode()).digest()
+        def inputs_of(code: Iterable[Any]) -> Versions:
+            """Return the variables from which some code may compute a part of the set-up."""
+            inputs = (variables_reached(code) & known.keys()) - search.written.keys()
+            return {each: (known[each].fingerprint.digest, known[each].replacements) for each in inputs}
 
         offers = []
         for variable, record in known.items():

@@ -244,6 +244,13 @@ def test_a_model_is_loaded_again_only_for_a_change_of_what_it_is_made_from(proje
     assert project.map(cluster, "config.use", [0]) == ([(2, "a", first)], [])
 
 
+def test_functions_that_fill_one_memo_from_different_inputs_keep_each_others_entries(project, cluster):
+    source = "A, B, _memo = 1, 2, {}\ndef a(_): return _memo.setdefault('a', A)\n"
+    project.write(config=source + "def b(_): return _memo.setdefault('b', B) and sorted(_memo)")
+    project.map(cluster, "config.a")
+    assert project.map(cluster, "config.b", [0]) == ([["a", "b"]], [])
+
+
 def test_what_a_call_assigns_stays_until_the_program_changes_that_variable(project, cluster):
     project.write(config=f"RATE, FEE = 2, 0\n{LOAD}def use(_): return RATE, FEE")
     project.map(cluster, "config.load", [5])

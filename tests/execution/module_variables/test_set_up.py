@@ -4,7 +4,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.set_up import MEMO_FILES
+from agentflow.execution.cache.set_up_state import MEMO_FILES
 
 GET = "def get():\n global {0}\n if {0} is None: {0} = load()\n return {0}"
 
