@@ -91,6 +91,7 @@ class ModuleOffers:
         self._lock = threading.RLock()
         self._own = OwnModules()
         self._known: dict[ModuleVariable, _Known] = {}
+        self._latest: tuple[Offers, Offered] | None = None
         self._classes: weakref.WeakSet[type] = weakref.WeakSet()
         """The imported classes of earlier submissions. A call that takes a result may get an instance of one."""
 
@@ -205,20 +206,26 @@ class ModuleOffers:
         # An initializer does not run again, so what it has set up must stay.
         inputs = {each: inputs_of(code) for each, code in derived.items() if each not in of_initializer}
 
+        latest = self._pack(Offers(offers, inputs, attributes, os.getpid()))
         files = [file for record in known.values() for file in record.files]
-        blob = self._blobs.add(memoryview(pickle.dumps(Offers(offers, inputs, attributes, os.getpid()))))
-        if isinstance(blob, TemporaryValue):
-            files.append(blob)
-        token = os.urandom(12)
-        offered = Offered(ModuleValues(token, blob if isinstance(blob, bytes) else blob.path), files)
+        offered = Offered(latest.values, [*latest.files, *files])
         for record in known.values():
             record.latest_run = weakref.ref(offered)
         return offered
+
+    def _pack(self, offers: Offers) -> Offered:
+        """Pickle some offers. If they equal the latest, they keep its token, by which a process skips them."""
+        if self._latest is None or self._latest[0] != offers:
+            blob = self._blobs.add(memoryview(pickle.dumps(offers)))
+            contents, files = (blob, []) if isinstance(blob, bytes) else (blob.path, [blob])
+            self._latest = offers, Offered(ModuleValues(os.urandom(12), contents), files)
+        return self._latest[1]
 
     def close(self) -> None:
         """Delete the files of the values."""
         with self._lock:
             self._known.clear()
+            self._latest = None
 
 
 def _when_kept(variable: ModuleVariable, written: Written, known: Mapping[ModuleVariable, _Known]) -> Kept:
