@@ -2,7 +2,7 @@
 
 Invariant: a task fails because of a worker's death only if it ran there alone. A task that was running on
 two workers when they died is a suspect. Suspects take turns running alone on a worker, so the next crash
-identifies the cause. A batch that is lost twice makes dozens of brief suspects, so each test begins when the last one ends.
+identifies the cause. A batch that is lost twice makes many brief suspects, so each test begins when the last one ends.
 """
 
 from __future__ import annotations
