@@ -261,7 +261,7 @@ def test_what_a_call_assigns_stays_until_the_program_changes_that_variable(proje
 
 
 UNTOUCHED = {
-    "a connection": "import sqlite3\nthing = sqlite3.connect(':memory:')",
+    "a connection": "import sqlite3\nthing = holder = sqlite3.connect(':memory:')",
     "a limiter": "import threading, time\nclass A:\n def __init__(self): self.lock, self.at = threading.Lock(), time.time()\n"
     "thing = A()",
     "a generator": "import random\nthing = random.Random()",
@@ -274,7 +274,7 @@ UNTOUCHED = {
     "  self.at = time.time()\n def __call__(self): pass\n@A\ndef thing(): pass",
     "a logger": "import logging\nthing = logging.getLogger(__name__)",
     "a table of lambdas": "thing = {'a': lambda: thing}",
-    "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nthing = os.path.join(holder.name, 'a')",
+    "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nholder.close = holder.cleanup\nthing = os.path.join(holder.name, 'a')",
     "a large array": "import numpy\nthing = numpy.arange(100_000)",
 }
 
@@ -286,7 +286,7 @@ def test_a_process_keeps_its_own_value_of_what_the_program_has_not_touched(proje
     project.write(config=f"{source}\n{own}{use}")
     assert project.map(cluster, "config.use", [0]) == ([True], [])
     assert project.get("config.use(0)")
-    project.run("getattr(getattr(config, 'holder', None), 'cleanup', int)()")
+    project.run("getattr(getattr(config, 'holder', None), 'close', int)()")
 
 
 def test_a_generator_that_the_program_has_seeded_arrives(project, cluster):
