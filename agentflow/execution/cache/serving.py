@@ -50,7 +50,7 @@ from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwrit
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.placement.function_placement import FunctionPlacement
+from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
@@ -381,22 +381,25 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
+        has_copies = placement.variables is Variables.COPIED if placement else self._table.is_copy
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            uncacheable_reason=self._why_not_code(call, watches, secs),
+            uncacheable_reason=self._why_not_code(call, watches, secs, has_copies=has_copies),
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],
         )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _why_not_code(self, call: CallKey, watches: list[CodeWatch], secs: float) -> str:
+    def _why_not_code(self, call: CallKey, watches: list[CodeWatch], secs: float, *, has_copies: bool) -> str:
         for reach in call.reaches:
             watch = reach.watch if reach.watch in watches else None
             file = changed_file(reach.files, self._keys.folder)
             if part := file or (watch and watch.change(secs, self._ended)):
                 return f"{part} changed after the task was submitted"
-            if part := reach.written_variable or (watch and watch.written_variable):
+            # A write to a copy is lost anyway, and has a warning of its own.
+            always_written = "" if has_copies else reach.written_variable
+            if part := always_written or (watch and watch.written_variable):
                 return f"{part} is changed by the call, and would not be by a cached result"
         return ambient_mismatch(call.ambient)
 

@@ -96,12 +96,12 @@ def test_each_function_gets_one_warning_at_its_definition(book, kind):
                 list(cluster.imap(names["g"], range(3)))
         finally:
             cluster.shutdown()
-    # Where `log` is a copy, the warning about the write also gives the cache's reason.
+    # Where `log` is a copy, the write is lost, so a cached result skips nothing.
     beginnings = {"f": "f() is not" if kind == "threads" else "f writes to", "g": "g() is not"}
     assert [(str(each.message).split()[:3], each.lineno) for each in caught] == [
         (words.split(), names[name].__code__.co_firstlineno) for name, words in beginnings.items()
     ]
-    assert all("not stored in the cache" in str(each.message) for each in caught)
+    assert ["not stored in the cache" in str(each.message) for each in caught] == [kind == "threads", True]
 
 
 def test_tasks_that_are_meant_to_run_and_filtered_warnings_are_quiet(book, cluster, recwarn):
