@@ -44,7 +44,10 @@ def nothing_left_behind():
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
     resources = {"metadata": {"path": tmp_path_factory.mktemp("animation")}}
-    client = nbclient.NotebookClient(nbformat.v4.new_notebook(), kernel_name="python3", resources=resources)
+    # While nbclient answers an `Output` widget, it may overlook the cell's reply. It finds that when the timeout ends.
+    client = nbclient.NotebookClient(
+        nbformat.v4.new_notebook(), kernel_name="python3", resources=resources, timeout=60
+    )
     with client.setup_kernel():
         execute(client, SETUP)
         yield client
