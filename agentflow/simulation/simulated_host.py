@@ -270,7 +270,7 @@ class VirtualTasks:
         # The real duration does not follow from the seed, so only the result is kept.
         call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
         table = self._runner.table_in_memory(order)
-        with PATCHES.held() if table and table.hints else contextlib.nullcontext():
+        with PATCHES.held(is_cached=False) if table and table.hints else contextlib.nullcontext():
             done = perform(call, clock=lambda: self._driver.now)
         return CallOutcome(done.value, done.error, started, finished)
 

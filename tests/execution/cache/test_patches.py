@@ -407,3 +407,17 @@ def test_a_task_may_be_the_first_to_import_a_module_that_the_hooks_need(tmp_path
     with small_cluster(executor="processes", max_tasks=1, cache=tmp_path) as cluster:
         cluster.submit(alone).result()
         assert cluster.submit(alone).wait().frames.tasks().cached.all()
+
+
+@leaves_no_change
+def test_the_hooks_on_randomness_come_only_with_a_cache():
+    def hooked():
+        with open(__file__):
+            return set(process_state.changes())
+
+    of_cache = {"uuid.uuid4.__code__", "random.Random.seed.__code__", "numpy.random.seed"}
+    with small_cluster() as cluster:
+        changes = cluster.submit(hooked).result(timeout=SOON)
+    assert ("builtins.open" in changes, changes & of_cache) == (True, set())
+    with small_cluster(cache="cache") as cluster:
+        assert of_cache <= cluster.submit(hooked, cache=False).result(timeout=SOON)

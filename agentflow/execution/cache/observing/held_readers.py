@@ -16,13 +16,13 @@ from typing import Any, Final
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.value_hash import is_code
 from agentflow.execution.cache.observing.hints import Hints
-from agentflow.execution.cache.observing.hooks import HOOKS
+from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.patches import bypasses_hook, hooked
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.reach import CONTAINERS, Links, cells_of, parts_of, reach
 
-_NAMES: Final = {name for hooks in HOOKS.values() for name in " ".join(hooks).split()}
+_NAMES: Final = {name for hooks in FILE_HOOKS.values() for name in " ".join(hooks).split()}
 
 _PUBLIC_MODULES: Final = {
     "_duckdb": "duckdb",

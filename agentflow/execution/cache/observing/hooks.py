@@ -1,4 +1,4 @@
-"""The functions that are observed, and what a call of each means.
+"""The functions by which a call uses files, and what a call of each means.
 
 Only public names are hooked. pandas, NumPy and most other libraries need no hook, because they call `open`. A hook takes the
 observation and then the function's arguments.
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import glob
 import os
-import random
 import re
 import sys
 from collections.abc import Iterator, Sequence
@@ -20,10 +19,9 @@ from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.facts import Aspect, display_path
 from agentflow.execution.cache.observing.file_log import FileLog, file_names
 from agentflow.execution.cache.observing.folder_watch import WATCH
-from agentflow.execution.cache.observing.patches import Hook
-from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, PYTHON, Draws, overwrites_entropy
+from agentflow.execution.cache.observing.patches import Hook, HookTable
+from agentflow.execution.cache.observing.randomness import Draws
 from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
-from agentflow.execution.global_state.numpy_generator import NUMPY
 
 _PATH_KEYWORDS: Final = frozenset(
     {
@@ -304,10 +302,6 @@ def _declare(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     _reads(1)(observer, *args, **kwargs)
 
 
-def _chart(observer: Observer, /, *_: Any, **__: Any) -> None:
-    observer.has_chart = True
-
-
 def _method(hook: Hook) -> Hook:
     return lambda observer, _self, /, *args, **kwargs: hook(observer, *args, **kwargs)
 
@@ -383,56 +377,13 @@ def _duckdb_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     _reads(0)(observer, *sources, **kwargs)
 
 
-# --- Randomness -------------------------------------------------------------------------------------------------
-
-
-def _seed_python(observer: Observer, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
-    if a is None and (stack := caller()).packages <= {"random"}:
-        observer.draws.note("random.Random()", stack)
-    elif a is not None and generator is getattr(random.seed, "__self__", None):
-        observer.draws.seed(PYTHON)
-
-
-def _seed_numpy(observer: Observer, seed: Any = None) -> None:
-    if seed is not None:
-        observer.draws.seed(NUMPY)
-
-
-def _take_entropy(observer: Observer, _generator: Any, k: int = 0) -> None:
-    stack = caller()
-    frame = stack.above_hooked
-    if k == NUMPY_SEED_BITS and not (frame and module_of(frame) == "random"):
-        if frame is None or not overwrites_entropy(frame):
-            observer.draws.note("a new generator", stack)
-    elif stack.packages <= {"random", "secrets"}:  # a client's nonce does not count
-        observer.draws.note("the operating system", stack)
-
-
-def _make_uuid(observer: Observer) -> Any:
-    def note(made: Any) -> Any:
-        observer.draws.identifiers.append(made.hex[:8])
-        return made
-
-    return (lambda make: lambda: note(make())) if caller().packages <= {"uuid"} else None
-
-
-def _sample(observer: Observer, /, *_: Any, seed: Any = None, **__: Any) -> None:
-    if seed is None:
-        observer.draws.note("Polars", caller())
-
-
-def _choose_generator(observer: Observer, random_state: Any = None) -> None:
-    if random_state is None:
-        observer.draws.suspect(PYTHON)
-
-
 def _all(prefixes: str, names: str) -> str:
     return " ".join(prefix + name for prefix in prefixes.split(",") for name in names.split())
 
 
 _POLARS_FORMATS: Final = "avro csv delta excel ipc ipc_stream json lines ndjson ods parquet"
 
-HOOKS: Final[dict[str, dict[str, Hook]]] = {
+FILE_HOOKS: Final[HookTable] = {
     "builtins": {"open": _open},
     "io": {"open": _open},
     "os": {
@@ -464,13 +415,6 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         _all("Pool.", "apply_async imap imap_unordered map map_async starmap"): _send_to_process
     },
     "joblib": {"Parallel.__call__": _run_in_parallel},
-    "random": {
-        "Random.seed": _seed_python,
-        "SystemRandom.getrandbits SystemRandom.random SystemRandom.randbytes": _take_entropy,
-    },
-    "uuid": {"uuid4": _make_uuid},
-    NUMPY: {"seed": _seed_numpy},
-    "networkx.utils": {"create_py_random_state": _choose_generator},
     "sqlite3": {"connect": _connect},
     "sqlalchemy.engine": {"Engine.raw_connection": _connect_engine},
     "pyarrow": {
@@ -494,9 +438,6 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
             "read_,scan_", f"{_POLARS_FORMATS} csv_batched ipc_schema parquet_metadata parquet_schema"
         ): _reads(0),
         _all("DataFrame.write_,LazyFrame.sink_", _POLARS_FORMATS): _writes(1),
-        _all("DataFrame.,Series.,Expr.", "sample"): _sample,
-        "Expr.shuffle": lambda observer, _, seed=None: _sample(observer, seed=seed),
-        "set_random_seed": lambda observer, seed: observer.draws.seed("Polars"),
         "SQLContext.execute": _query,
     },
     "duckdb": {
@@ -513,7 +454,6 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
         "open_zarr": _reads(0),
         _all("Dataset.,DataArray.,DataTree.", "to_netcdf to_zarr"): _writes(1),
     },
-    "matplotlib.figure": {"Figure.__init__ Figure.savefig": _chart},
     "cv2": {"imread imreadmulti": _watched(_reads(0)), "imwrite": _watched(_writes(0))},
     "geopandas": {"read_file": _watched(_reads(0))},
     "lxml.etree": {"parse": _watched(_reads(0))},
@@ -521,4 +461,3 @@ HOOKS: Final[dict[str, dict[str, Hook]]] = {
     "h5py": {"File.__init__": _method(_open)},
     "agentflow.execution.cache.fingerprints.files": {"File.__new__": _declare},
 }
-"""The argument of `Hooks`."""

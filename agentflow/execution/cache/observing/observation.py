@@ -17,6 +17,7 @@ from agentflow._util.patching import Patches
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
 from agentflow.execution.cache.fingerprints.files import File
+from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
 from agentflow.execution.cache.observing.file_log import (
@@ -29,12 +30,11 @@ from agentflow.execution.cache.observing.file_log import (
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
-from agentflow.execution.cache.observing.hooks import HOOKS
+from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import Memo, MemoUse
-from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook, listener
+from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, bypasses_hook, listener
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
-from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
 from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.introspection.clock import word_for_now
 
@@ -43,7 +43,10 @@ def _stop_watching_later(patches: Patches) -> None:
     patches.undo_later(WATCH, WATCH.stop)
 
 
-PATCHES: Final = Hooks(HOOKS | TORCH_HOOKS, {NUMPY: observe_numpy, "os": _stop_watching_later})
+PATCHES: Final = Hooks(
+    for_files=HookSet(FILE_HOOKS, {"os": _stop_watching_later}),
+    for_cache=HookSet(CACHE_HOOKS, {NUMPY: observe_numpy}),
+)
 
 HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""
@@ -132,11 +135,11 @@ class BatchObserver:
         self._summaries: dict[int, _CombinedHints] = {}
         """By the `id` of their hints."""
 
-    def prepare(self, hints: Sequence[Hints]) -> _CombinedHints:
+    def prepare(self, hints: Sequence[Hints], is_cached: bool) -> _CombinedHints:
         """Have the hooks in place for a call, and combine its hints."""
         summary = self._summaries.get(id(hints))
         if summary is None or PATCHES.may_vanish:
-            PATCHES.hold(self)
+            PATCHES.hold(self, is_cached=is_cached)
         return summary or self._summaries.setdefault(id(hints), _CombinedHints.of(hints))
 
     def close(self) -> None:
@@ -183,7 +186,7 @@ class Observation:
         if listener.get() is not None:  # a worker's thread may have been started by a task
             listener.set(None)
         self._batch, self._is_alone = batch or BatchObserver(), batch is None
-        code = self._code = self._batch.prepare(hints)
+        code = self._code = self._batch.prepare(hints, is_cached)
         reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
         self.uncacheable_reason = reason or code.uncacheable_reason
         self._call, self._hints, self._is_cached = call, hints, is_cached

@@ -28,6 +28,9 @@ from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
+HookTable: TypeAlias = Mapping[str, Mapping[str, Hook]]
+"""By module, and then by dotted names that are separated by spaces."""
+
 listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
 """The observation whose `notice(hook, args, kwargs)` is called before each hooked function."""
 
@@ -49,48 +52,34 @@ def note_handle_use() -> None:
 
 
 class Hooks:
-    """The hooks of this process.
+    """The hooks of this process: those that any observed call needs, and those that only a cache needs.
 
-    Any thread may use it. The lock of `Patches` guards the hooking.
-
-    Parameters
-    ----------
-    hooks : mapping
-        By module, and then by dotted names that are separated by spaces.
-    extras : mapping
-        By module, a function that patches it in its own way.
-
-    Attributes
-    ----------
-    uncacheable_reason : str
-        The reason not to store any result, if a function could not be hooked.
+    All are removed together, when the last holder has released them. Any thread may use it.
     """
 
-    def __init__(
-        self, hooks: Mapping[str, Mapping[str, Hook]], extras: Mapping[str, Callable[[Patches], None]]
-    ) -> None:
-        self.uncacheable_reason = ""
-        self._hooks = hooks
-        self._extras = extras
+    def __init__(self, for_files: HookSet, for_cache: HookSet) -> None:
+        self._for_files = for_files
+        self._for_cache = for_cache
         self._patches = Patches()
-        self._foreign: dict[tuple[str, str], Any] = {}
-        """The hooked functions that may be another library's patches, by module and dotted name."""
+
+    @property
+    def uncacheable_reason(self) -> str:
+        """The reason not to store any result, if a function could not be hooked."""
+        return self._for_files.uncacheable_reason or self._for_cache.uncacheable_reason
 
     @property
     def may_vanish(self) -> bool:
         """Whether another library may remove a hook with its own patch. The next `hold` repairs that."""
-        return bool(self._foreign)
+        return bool(self._for_files.foreign or self._for_cache.foreign)
 
-    def hold(self, holder: Hashable) -> None:
+    def hold(self, holder: Hashable, *, is_cached: bool = True) -> None:
         """Put the hooks in place, and keep them until `release`."""
         self._patches.hold(holder)
         try:
             follow_threads(self._patches)
-            self._patches.patch_modules(self._hooks, self._patch)
-            for place, target in self._foreign.copy().items() if self._foreign else ():
-                # A patch that was there before ours takes the hook with it when it is removed.
-                if _find(*place)[1] is not target:
-                    self._patches.once(object(), self._patch, [place[0]])
+            self._for_files.install(self._patches)
+            if is_cached:
+                self._for_cache.install(self._patches)
         except BaseException:
             self._patches.release(holder)
             raise
@@ -104,26 +93,60 @@ class Hooks:
         self._patches.release(holder)
 
     @contextlib.contextmanager
-    def held(self, *, lingers: bool = False) -> Iterator[None]:
+    def held(self, *, lingers: bool = False, is_cached: bool = True) -> Iterator[None]:
         """Keep the hooks in place within a block, and then `release` them."""
-        self.hold(holder := object())
+        self.hold(holder := object(), is_cached=is_cached)
         try:
             yield
         finally:
             self.release(holder, lingers=lingers)
 
-    def _patch(self, modules: list[str]) -> None:
+
+class HookSet:
+    """Hooks that are installed together. The lock of `Patches` guards its changes.
+
+    Parameters
+    ----------
+    hooks : HookTable
+    extras : mapping
+        By module, a function that patches it in its own way.
+
+    Attributes
+    ----------
+    uncacheable_reason : str
+        Set if a function could not be hooked.
+    foreign : dict
+        The hooked functions that may be another library's patches, by module and dotted name.
+    """
+
+    def __init__(self, hooks: HookTable, extras: Mapping[str, Callable[[Patches], None]]) -> None:
+        self.uncacheable_reason = ""
+        self.foreign: dict[tuple[str, str], Any] = {}
+        self._hooks = hooks
+        self._extras = extras
+
+    def install(self, patches: Patches) -> None:
+        """Hook the modules that are imported, and the others when they are, for as long as some patches last."""
+        patch = types.MethodType(self._patch, patches)  # unlike a partial, it equals that of an earlier call
+        patches.patch_modules(self._hooks, patch)
+        for place, target in self.foreign.copy().items() if self.foreign else ():
+            # A patch that was there before ours takes the hook with it when it is removed.
+            if _find(*place)[1] is not target:
+                patches.once(object(), patch, [place[0]])
+
+    def _patch(self, patches: Patches, modules: list[str]) -> None:
         # Its first call imports modules, which a hook cannot while a task imports them.
         is_installed(__file__)
-        self._patches.undo_later(self, self._restore)
+        patches.undo_later(_remove_proxies, _remove_proxies)
+        patches.undo_later(self, self._reset)
         proxies: dict[int, Proxy] = {}
         for name in modules:
             try:
                 for paths, hook in self._hooks[name].items():
                     for path in paths.split():
-                        self._hook(name, path, hook, proxies)
+                        _hook(patches, name, path, hook, proxies)
                 if name in self._extras:
-                    self._patches.once(name, self._extras[name], self._patches)
+                    patches.once(name, self._extras[name], patches)
             except (AttributeError, TypeError) as error:  # as for a class that has become immutable
                 self.uncacheable_reason = (
                     f"this version of {name} cannot be observed ({error}); upgrade agentflow"
@@ -135,33 +158,38 @@ class Hooks:
             is_fake = not isinstance(sys.modules.get(name), types.ModuleType)  # as under pyfakefs
             for path in " ".join(self._hooks[name]).split():
                 if _is_foreign(target := _find(name, path)[1], name) or is_fake:
-                    self._foreign[name, path] = target
+                    self.foreign[name, path] = target
                 else:
-                    self._foreign.pop((name, path), None)
+                    self.foreign.pop((name, path), None)
 
-    def _restore(self) -> None:
+    def _reset(self) -> None:
         self.uncacheable_reason = ""
-        self._foreign.clear()
-        rebind({id(proxy): proxy.__wrapped__ for proxy in list(_proxies.values())})
+        self.foreign.clear()
 
-    def _hook(self, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
-        owner, target = _find(module, path)
-        if target is None:  # this version does not have it, so nothing calls it
-            return
-        if type(target) is types.FunctionType:
-            self._patches.once(target, divert, self._patches, target, functools.partial(_choose, hook))
-            return
-        proxy = _proxy_of(target, f"{module}:{path}")
-        proxy.hook = hook
-        if "." in path:
-            self._patches.set_attribute(owner, path.rpartition(".")[2], proxy)
-            return
-        proxies[id(target)] = proxy
-        if _is_extension(vars(owner)) and not isinstance(target, type):  # `rebind` leaves such a module alone
-            self._patches.set_attribute(owner, path, proxy)
-        if not isinstance(target, type) and (kind := type(target)) not in copyreg.dispatch_table:
-            self._patches.undo_later((copyreg, kind), _unregister, kind)
-            copyreg.pickle(kind, _reduce_native)
+
+def _hook(patches: Patches, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
+    """Hook one function. Add its `Proxy` to `proxies` if that has yet to replace it in the variables of modules."""
+    owner, target = _find(module, path)
+    if target is None:  # this version does not have it, so nothing calls it
+        return
+    if type(target) is types.FunctionType:
+        patches.once(target, divert, patches, target, functools.partial(_choose, hook))
+        return
+    proxy = _proxy_of(target, f"{module}:{path}")
+    proxy.hook = hook
+    if "." in path:
+        patches.set_attribute(owner, path.rpartition(".")[2], proxy)
+        return
+    proxies[id(target)] = proxy
+    if _is_extension(vars(owner)) and not isinstance(target, type):  # `rebind` leaves such a module alone
+        patches.set_attribute(owner, path, proxy)
+    if not isinstance(target, type) and (kind := type(target)) not in copyreg.dispatch_table:
+        patches.undo_later((copyreg, kind), _unregister, kind)
+        copyreg.pickle(kind, _reduce_native)
+
+
+def _remove_proxies() -> None:
+    rebind({id(proxy): proxy.__wrapped__ for proxy in list(_proxies.values())})
 
 
 def _find(module: str, path: str) -> tuple[Any, Any]:
