@@ -63,7 +63,7 @@ def is_installed(path: str) -> bool:
 
     Unlike `is_library`, this is false for the packages of another environment.
     """
-    return (os.path.abspath(path) + os.sep).startswith(_installation_folders())
+    return (os.path.abspath(path) + os.sep).startswith(installation_folders())
 
 
 @functools.cache
@@ -81,7 +81,8 @@ def _library_folders() -> tuple[str, ...]:
 
 
 @functools.cache
-def _installation_folders() -> tuple[str, ...]:
+def installation_folders() -> tuple[str, ...]:
+    """Return the folders of `is_installed`, each with a separator at its end."""
     import sysconfig
 
     # On Windows the site folders include the prefix itself, which may contain the user's project. Pyodide has no user folder.

@@ -29,7 +29,7 @@ import numpy as np
 import pandas as pd
 
 import agentflow as af
-from agentflow.execution.cache.observing import facts, file_log
+from agentflow.execution.cache.observing import facts
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.observation import PATCHES, Observation
 
@@ -64,7 +64,6 @@ def make_jobs() -> dict[str, Callable[[], object]]:
 
 def observed(job: Callable[[], object]) -> None:
     facts._remembered.cache_clear()  # as for files that no earlier task has read
-    file_log._data_path.cache_clear()
     observation = Observation(functools.partial(job), [Hints()])
     findings = observation.close(job())
     assert not findings.uncacheable_reason, findings

@@ -70,7 +70,7 @@ class Changes:
         objects = self._run.backend.calls.objects
         attempt = self._survey.attempt_of(task)
         if findings := findings_of(objects, attempt):
-            return findings.facts
+            return tuple(findings.facts)
         keys = self._survey.table_of(task).cache
         if keys is None or not self._survey.is_cached(task):
             return ()

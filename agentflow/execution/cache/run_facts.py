@@ -111,8 +111,12 @@ def _of_installed(fn: Any) -> Hints:
 
 def keep_findings(objects: ObjectStore, attempt: AttemptId, findings: Findings | None) -> None:
     """Store the findings of an attempt, if they limit the use of its value."""
-    if findings is not None and (findings.facts or findings.uncacheable_reason):
-        objects.put(("facts", attempt), StoredValue(findings), FACT_BYTES * (1 + len(findings.facts)))
+    if findings is None:
+        return
+    facts = tuple(findings.facts)  # they may be pending, which takes three times the memory
+    if facts or findings.uncacheable_reason:
+        stored = StoredValue(msgspec.structs.replace(findings, facts=facts))
+        objects.put(("facts", attempt), stored, FACT_BYTES * (1 + len(facts)))
 
 
 def findings_of(objects: ObjectStore, attempt: AttemptId) -> Findings | None:

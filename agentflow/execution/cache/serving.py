@@ -42,10 +42,10 @@ from agentflow.execution.cache.keys import (
     map_receipt,
 )
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
-from agentflow.execution.cache.observing.file_log import is_within
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.cache.observing.paths import is_within
 from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
@@ -323,7 +323,7 @@ class Serving:
             checksums=msgspec.msgpack.encode(checksums),
             call=call.digest,
             versions=(self._keys.chart_version,) if findings.has_chart else (),
-            facts=findings.facts and _undeclared(findings.facts, files, call),
+            facts=_undeclared(tuple(findings.facts), files, call) if findings.facts else (),
         )
         fn_to_warn_of = None if value is None else code.fn
         return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in)

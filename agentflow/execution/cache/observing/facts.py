@@ -7,16 +7,19 @@ another stamp counts as changed unless the fact has the digest of its contents.
 from __future__ import annotations
 
 import enum
+import fnmatch
 import functools
 import glob
 import hashlib
 import io
+import itertools
 import os
 import re
 import stat
 import time
 from collections.abc import Callable, Iterable
-from typing import Final
+from types import EllipsisType
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -42,6 +45,9 @@ _NOISE: Final = re.compile(
 )
 """What Python, Jupyter and the cache itself add to a project's folder."""
 
+_NOISE_WORDS: Final = ("__pycache__", ".ipynb_checkpoints", ".pack", ".value", ".entry")
+"""Each match of `_NOISE` has one of these."""
+
 
 class Aspect(enum.IntEnum):
     """What a call has seen of a path. Entries store the numbers, and pickles in homes also the name of this class."""
@@ -55,6 +61,17 @@ class Aspect(enum.IntEnum):
     WORKING_DIRECTORY = 6
     DATABASE = 7
     """Like `CONTENTS`, but never hashed: closing a file releases the POSIX locks of this process's connections to it."""
+
+
+EXISTENCE: Final = Aspect.EXISTENCE
+METADATA: Final = Aspect.METADATA
+CONTENTS: Final = Aspect.CONTENTS
+DATABASE: Final = Aspect.DATABASE
+"""Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
+
+UNKNOWN: Final = ...
+Status: TypeAlias = os.stat_result | EllipsisType | None
+"""What `os.stat` has returned for a path: None if it has raised, and `UNKNOWN` if nobody has asked."""
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
@@ -74,48 +91,65 @@ _WITHOUT_STAMP: Final[dict[Aspect, Callable[[str], bytes]]] = {
 }
 _OF_CONTENTS: Final = (Aspect.CONTENTS, Aspect.OUTPUT)
 DATA_ASPECTS: Final = (*_OF_CONTENTS, Aspect.DATABASE)
-_NO_FILE: Final = (ABSENT, FOLDER, OTHER)
+NO_FILE: Final = frozenset({ABSENT, FOLDER, OTHER})
 
 
 def state_of(aspect: Aspect, path: str) -> bytes:
     """Return the current state of one aspect of a path."""
-    return _examine(aspect, path)[0]
-
-
-def _examine(aspect: Aspect, path: str) -> tuple[bytes, os.stat_result | None]:
-    """Return the `state_of` a path, and the status of its file if that state is a stamp."""
+    if aspect not in _WITHOUT_STAMP:
+        return state_in(aspect, _status_of(path))
     try:
-        if aspect in _WITHOUT_STAMP:
-            return _WITHOUT_STAMP[aspect](path), None
-        status = original_of(os.stat)(path)  # passing its hook would take as long again
+        return _WITHOUT_STAMP[aspect](path)
     except OSError:
-        return ABSENT, None
+        return ABSENT
+
+
+def _status_of(path: str) -> os.stat_result | None:
+    try:
+        status: os.stat_result = original_of(os.stat)(path)  # passing its hook would take as long again
+    except OSError:
+        return None
+    return status
+
+
+def state_in(aspect: Aspect, status: os.stat_result | None) -> bytes:
+    """Return the `state_of` a path that has this status, or is missing."""
+    if status is None:
+        return ABSENT
     if not stat.S_ISREG(status.st_mode):
-        return FOLDER if stat.S_ISDIR(status.st_mode) else OTHER, None
-    if aspect is Aspect.EXISTENCE:
-        return FILE, None
+        return FOLDER if stat.S_ISDIR(status.st_mode) else OTHER
+    if aspect is EXISTENCE:
+        return FILE
     changed_ns = status.st_ctime_ns
-    if aspect is Aspect.DATABASE:
+    if aspect is DATABASE:
         # Even a reader of SQLite creates an empty log, and sets its owner, which changes `st_ctime`.
         if not status.st_size:
-            return ABSENT, None
+            return ABSENT
         changed_ns = 0
-    return b"%d %d %d %d" % (status.st_size, status.st_mtime_ns, changed_ns, status.st_ino), status
+    return b"%d %d %d %d" % (status.st_size, status.st_mtime_ns, changed_ns, status.st_ino)
 
 
-def current_fact(aspect: Aspect, path: str, *, hashes: bool = True) -> Fact:
-    """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet."""
-    state, status = _examine(aspect, path)
-    fact = Fact(aspect, os.fsencode(path), state)
-    if status is None or aspect not in DATA_ASPECTS:
-        return fact
-    is_contents = aspect in _OF_CONTENTS
+def current_fact(aspect: Aspect, path: str, hashes: bool = True, status: Status = UNKNOWN) -> Fact:
+    """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet.
+
+    Given a `status` whose stamp can be trusted, return the fact that was true then.
+    """
+    name = os.fsencode(path)
+    if aspect in _WITHOUT_STAMP:
+        return Fact(aspect, name, state_of(aspect, path))
+    if status is not UNKNOWN:
+        return Fact(aspect, name, state_in(aspect, status))
+    status = _status_of(path)
+    state = state_in(aspect, status)
+    if status is None or aspect not in DATA_ASPECTS or state in NO_FILE:
+        return Fact(aspect, name, state)
+    is_contents = aspect is not DATABASE
     wait_secs = secs_to_settle(status.st_mtime_ns, status.st_ctime_ns if is_contents else 0)
     if is_contents and status.st_size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
-        return msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
+        return Fact(aspect, name, state, _digest(name, state))
     if wait_secs:  # waiting until the stamp can be trusted is faster than hashing
         time.sleep(wait_secs)
-    return fact
+    return Fact(aspect, name, state)
 
 
 def facts_to_store(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]:
@@ -126,7 +160,7 @@ def facts_to_store(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]
             _, wait_secs = _size_and_wait(fact.state)
             if wait_secs or _remembered(fact.path, fact.state) != fact.digest:
                 fact = msgspec.structs.replace(fact, state=None)
-        elif spare_secs and is_stamp(fact) and (size := _size_and_wait(fact.state)[0]) <= spare_bytes:
+        elif spare_secs and _is_stamp(fact) and (size := _size_and_wait(fact.state)[0]) <= spare_bytes:
             spare_bytes -= size
             fact = msgspec.structs.replace(fact, digest=_digest(fact.path, fact.state))
         found.append(fact)
@@ -169,18 +203,35 @@ def files_of(source: str) -> tuple[str, list[str]]:
 
 
 def _matches(pattern: str) -> list[str]:
-    paths = glob.iglob(pattern, recursive=True, include_hidden=True)
-    return [path for path in paths if not _NOISE.search(path)]
+    folder, last = os.path.split(pattern)
+    # The usual pattern is matched against one listing, which takes a third as long as `glob`.
+    if glob.has_magic(last) and last != "**" and not glob.has_magic(folder):
+        try:
+            names = os.listdir(folder or os.curdir)
+        except OSError:  # as for `glob`, nothing matches then
+            return []
+        prefix = os.path.join(folder, "")
+        paths = [prefix + name for name in fnmatch.filter(names, last)]
+    else:
+        paths = list(glob.iglob(pattern, recursive=True, include_hidden=True))
+    return _without(_NOISE.search, paths)
 
 
-def _of_names(names: Iterable[str]) -> bytes:
-    kept = sorted(name for name in names if not _NOISE.match(name))
+def _without(is_noise: Callable[[str], object], names: list[str]) -> list[str]:
+    # Most folders have no noise, and the regular expression takes longer than listing them.
+    text = "\0".join(names)
+    has_noise = any(word in text for word in _NOISE_WORDS)
+    return list(itertools.filterfalse(is_noise, names)) if has_noise else names
+
+
+def _of_names(names: list[str]) -> bytes:
+    kept = sorted(_without(_NOISE.match, names))
     return hashlib.sha256(os.fsencode("\0".join(kept))).digest()
 
 
-def is_stamp(fact: Fact) -> bool:
+def _is_stamp(fact: Fact) -> bool:
     """Return whether a fact describes the contents of a file by its stamp alone."""
-    return not fact.digest and fact.aspect in _OF_CONTENTS and fact.state not in _NO_FILE
+    return not fact.digest and fact.aspect in _OF_CONTENTS and fact.state not in NO_FILE
 
 
 def _size_and_wait(stamp: bytes | None) -> tuple[int, float]:
@@ -190,11 +241,12 @@ def _size_and_wait(stamp: bytes | None) -> tuple[int, float]:
     return size, secs_to_settle(modified, changed)
 
 
-def secs_to_settle(*times_ns: int) -> float:
+def secs_to_settle(modified_ns: int, changed_ns: int) -> float:
     """Return the time after which any change of a file with these timestamps gives it a later one."""
-    latest = max(times_ns)
-    tick_secs = SETTLED_SECS if latest % 10**9 else COARSE_SETTLED_SECS
-    return max(0.0, tick_secs - abs(time.time() - latest / 1e9))
+    latest_ns = modified_ns if modified_ns > changed_ns else changed_ns
+    tick_secs = SETTLED_SECS if latest_ns % 10**9 else COARSE_SETTLED_SECS
+    left_secs = tick_secs - abs(time.time() - latest_ns / 1e9)
+    return left_secs if left_secs > 0 else 0.0
 
 
 def _digest(path: bytes, stamp: bytes | None) -> bytes:

@@ -6,97 +6,40 @@ reads of its own output is no input.
 
 from __future__ import annotations
 
-import functools
 import glob
 import itertools
 import math
 import os
-import re
-from collections.abc import Iterable, Iterator, Sequence
-from pathlib import PurePath
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
-from urllib.parse import unquote
 
-from agentflow.errors.user_code import is_installed
 from agentflow.execution.cache.observing.facts import (
     ABSENT,
+    CONTENTS,
+    DATABASE,
+    EXISTENCE,
     FILE,
     FOLDER,
+    METADATA,
+    NO_FILE,
+    UNKNOWN,
     Aspect,
     Fact,
+    Status,
     current_fact,
     display_path,
     facts_to_store,
     files_of,
-    is_stamp,
+    state_in,
     state_of,
 )
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
-from agentflow.execution.cache.observing.patches import original_of
+from agentflow.execution.cache.observing.paths import data_path, folder_for, is_data, is_within, local_path
+from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, WRITE, Use
 
-_NOT_DATA: Final = ("/dev/", "/proc/", "/sys/", "\\\\.\\")
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
-_PATH_TYPES: Final = (str, bytes, os.PathLike)
-_FILE_NAME: Final = re.compile(r"[^\n]{1,500}\.[A-Za-z]\w{0,9}")
-_FILE_URL: Final = re.compile(r"file:(?://(?:localhost)?)?(?:/(?=\w:))?([^?]*)")
-
-
-def local_path(source: Any) -> str:
-    """Return the path in a reader's argument, or "" if that is a buffer, a descriptor or remote.
-
-    Examples
-    --------
-    >>> [local_path(source) for source in ("a.csv", "file:a%20b.db?mode=ro", "s3://bucket/a.csv", 3)]
-    ['a.csv', 'a b.db', '', '']
-    """
-    if not isinstance(source, _PATH_TYPES) or len(source := os.fspath(source)) > 4096:
-        return ""
-    path = source if type(source) is str else str(os.fsdecode(source))
-    if ":" in path and (url := _FILE_URL.match(path)):
-        return unquote(url[1])
-    if "://" in path or "\0" in path:
-        return ""
-    return os.path.expanduser(path) if "~" in path else path
-
-
-def file_names(values: Iterable[Any], depth: int = 2) -> Iterator[str]:
-    """Yield the names of files among some values and in small containers.
-
-    Examples
-    --------
-    >>> list(file_names([1.5, "1.5", "Yes.", {"source": ["a.nc"]}]))
-    ['a.nc']
-    """
-    return map(str, filter(is_file_name, leaves(values, depth)))
-
-
-def is_file_name(value: Any) -> bool:
-    """Return whether a value is a path, or a string that ends like a file's name."""
-    kind = type(value)
-    return _FILE_NAME.fullmatch(value) is not None if kind is str else issubclass(kind, PurePath)
-
-
-def may_hold_path(values: Iterable[Any]) -> bool:
-    """Return False, quickly, if none of some `leaves` can be a path."""
-    for value in values:
-        if type(value) is str:
-            if "." in value or "/" in value:
-                return True
-        elif isinstance(value, (str, PurePath)):
-            return True
-    return False
-
-
-def leaves(values: Iterable[Any], depth: int = 2) -> list[Any]:
-    """Return some values, with lists, tuples and dicts replaced by their first items."""
-    found = []
-    for item in values:
-        if (kind := type(item)) not in (list, tuple, dict):
-            found.append(item)
-        elif depth:
-            found += leaves(itertools.islice(item.values() if kind is dict else item, 10**depth), depth - 1)
-    return found
+_NEVER_REVIEWED: Final = frozenset({EXISTENCE, Aspect.NAMES, Aspect.MATCHES})
 
 
 class FileLog:
@@ -134,22 +77,22 @@ class FileLog:
 
     def path_of(self, source: Any) -> str:
         """Return the absolute path in an argument, or "" if it names none of the user's files."""
-        path = given = local_path(source)
-        if not path:
-            return ""
-        if not os.path.isabs(path):
+        name = local_path(source)
+        return name and self.resolve(name, folder_for(name))
+
+    def resolve(self, name: str, folder: bytes) -> str:
+        """Do the same for a local path, given its `folder_for`."""
+        if folder:
             self.is_relative = True
-            path = os.path.join(original_of(os.getcwd)(), path)
-        # After a symbolic link, ".." does not lead back.
-        path = _data_path(os.path.realpath(path) if ".." in path else path)
-        self._paths.setdefault(given, path)
+        path = data_path(name, folder)
+        self._paths.setdefault(name, path)
         return path
 
     def has_read(self, name: str) -> bool:
         """Return whether the contents of a file were read by this name."""
-        return (Aspect.CONTENTS, self._paths.get(name)) in self._inputs
+        return (CONTENTS, self._paths.get(name)) in self._inputs
 
-    def read(self, aspect: Aspect, path: str, memos: Sequence[str] = ()) -> None:
+    def read(self, aspect: Aspect, path: str, memos: Sequence[str] = (), status: Status = UNKNOWN) -> None:
         """Note an input, also for the memoized functions that are running."""
         if memos and is_within(path, self._made_by_memos):
             self._defer(aspect, path, memos)
@@ -157,7 +100,9 @@ class FileLog:
         if path in self._outputs:
             return
         key = aspect, path
-        fact = self._inputs.get(key) or self._inputs.setdefault(key, self._current_fact(aspect, path))
+        fact = self._inputs.get(key)
+        if fact is None:
+            fact = self._inputs.setdefault(key, current_fact(aspect, path, self._hashes, status))
         for name in memos:
             files_of_memo(name)[key] = fact
 
@@ -169,10 +114,16 @@ class FileLog:
         for file in files:
             self.read(Aspect.CONTENTS, file, memos)
 
-    def test(self, path: str, memos: Sequence[str]) -> None:
-        """Note that the user's code asks whether a path exists. That counts even if the call then creates the file."""
-        self._tested.add(path)
-        self.read(Aspect.EXISTENCE, path, memos)
+    def add(self, use: Use, path: str, status: Status = UNKNOWN, memos: Sequence[str] = ()) -> None:
+        """Note a use of which the watch of folders need not be told."""
+        if use is WRITE:
+            self._outputs.add(path)
+            return
+        if use is TEST:
+            self._tested.add(path)
+        self.read(ASPECT_OF_USE[use], path, memos, status)
+        if use is FIND_TO_OPEN:
+            self.name(path, status)
 
     def write(self, path: str, memos: Sequence[str] = ()) -> None:
         """Note a file or a whole folder that is about to be written or deleted."""
@@ -199,21 +150,24 @@ class FileLog:
             files_of_memo(name)[aspect, path] = None
             self._deferred.add((name, aspect, path))
 
-    def name(self, path: str) -> None:
+    def name(self, path: str, status: Status = UNKNOWN) -> None:
         """Note a path that may reach code without hooks, or another process."""
         if path not in self._named:
-            self._named[path] = state_of(Aspect.METADATA, path)
+            self._named[path] = state_of(METADATA, path) if status is UNKNOWN else state_in(METADATA, status)
 
     def close(self, memos: Sequence[str], window: Window | None) -> tuple[list[Fact], str]:
         """Return the facts, and the reason if the result must not be stored. The call can reach the functions `memos`."""
-        has_only_read = not (memos or window or self._outputs or self._folders or self._named)
-        if has_only_read and not self._hashes and all(map(is_stamp, read := [*self._inputs.copy().values()])):
-            # No edit restores a stamp, so `reuse=` finds one that was made during the call.
+        has_only_read = not (memos or window or self._outputs or self._folders or self._named or self.logs)
+        if (
+            has_only_read
+            and not self._hashes
+            and all(map(_needs_no_review, read := [*self._inputs.values()]))
+        ):
             return self._with_folder(read), ""
         for name, aspect, path in self._deferred.copy():
             files_of_memo(name)[aspect, path] = self._current_fact(aspect, path)
         if memos:
-            LOADS.record(lambda path: _aspect_of(path) if _data_path(path) else None, hashes=self._hashes)
+            LOADS.record(lambda path: _aspect_of(path) if is_data(path) else None, hashes=self._hashes)
         if window is not None and (edited := self._resolve_watched(window)):
             return [], f"{display_path(edited)} changed after it was read"
         self._resolve_named(is_native=window is not None)
@@ -234,7 +188,7 @@ class FileLog:
                     continue
             elif self._outputs and is_within(os.path.dirname(path), self._outputs):
                 continue
-            elif aspect not in (Aspect.NAMES, Aspect.MATCHES) and state_of(aspect, path) != fact.state:
+            elif aspect not in _NEVER_REVIEWED and state_of(aspect, path) != fact.state:
                 return [], f"{display_path(path)} changed after it was read"
             facts.append(fact)
         if made:
@@ -272,7 +226,7 @@ class FileLog:
         """Count the files of a window. Return one that was edited after it had been read, or ""."""
         listed, opened = [], []
         for path, use in window.unexplained():
-            if not _data_path(path) or self._is_known(path):
+            if not is_data(path) or self._is_known(path):
                 continue
             if use.is_folder:
                 listed.append(path)
@@ -325,23 +279,13 @@ class FileLog:
         yield from (current_fact(Aspect.EXISTENCE, folder) for folder in sorted(self._folders - temporary))
 
 
+def _needs_no_review(fact: Fact) -> bool:
+    """Return whether `reuse=` would notice by itself that a fact has changed during the call. No edit restores a stamp."""
+    if fact.aspect in _NEVER_REVIEWED:
+        return True
+    return fact.aspect is not DATABASE and not fact.digest and fact.state not in NO_FILE
+
+
 def _aspect_of(path: str) -> Aspect:
     """Return how a file counts that was opened by unknown code."""
     return Aspect.DATABASE if path.endswith(_DATABASES) else Aspect.CONTENTS
-
-
-@functools.lru_cache(4096)
-def _data_path(path: str) -> str:
-    """Normalize an absolute path, or return "" if it belongs to the system or to an installed package."""
-    path = os.path.abspath(path)
-    is_system = path.startswith(_NOT_DATA) and not path.startswith("/dev/shm/")
-    return "" if is_system or is_installed(path) else path
-
-
-def is_within(path: str, places: set[str]) -> bool:
-    """Return whether a path or one of its parents is among some others."""
-    while places and path not in places:
-        path, name = os.path.split(path)
-        if not name:
-            return False
-    return bool(places)

@@ -140,12 +140,15 @@ class Window:
 
 
 class FolderWatch:
-    """The open windows of this process, and the folders that it watches for them. Its methods are thread-safe."""
+    """The open windows of this process, and the folders that it watches for them.
+
+    Its methods are thread-safe, and any thread may test whether there are `windows`.
+    """
 
     def __init__(self) -> None:
         self._lock = free_in_children(threading.RLock())
         self._inotify: Inotify | None = None
-        self._windows: set[Window] = set()
+        self.windows: set[Window] = set()
         self._reader: threading.Thread | None = None
         in_children(self._forget)
 
@@ -154,7 +157,7 @@ class FolderWatch:
         window = Window(function)
         with self._lock:
             self.widen(window, [os.getcwd(), *places])
-            self._windows.add(window)
+            self.windows.add(window)
             if self._reader is None and self._inotify is not None:
                 self._reader = threading.Thread(target=self._read, name="agentflow-watch", daemon=True)
                 self._reader.start()
@@ -179,10 +182,10 @@ class FolderWatch:
 
     def explain(self, path: str, *, is_written: bool = False) -> None:
         """Note that an observed call, or the cache, is about to open a file once, or to write it."""
-        if self._windows:
+        if self.windows:
             with self._lock:
                 owners = self._owners_of(path)
-                for window in self._windows:
+                for window in self.windows:
                     window.count(path, -1, owners.get(window.function))
                     window.use_of(path).is_explained |= is_written
 
@@ -196,7 +199,7 @@ class FolderWatch:
         """End a window, which then belongs to the caller."""
         with self._lock:
             self._drain()
-            self._windows.discard(window)
+            self.windows.discard(window)
 
     def stop(self) -> None:
         """Stop watching, until the next window is opened."""
@@ -209,7 +212,7 @@ class FolderWatch:
         while True:
             time.sleep(DRAIN_SECS)
             with self._lock:
-                if not self._windows:
+                if not self.windows:
                     self._reader = None
                     return
                 self._drain()
@@ -218,15 +221,15 @@ class FolderWatch:
         now = time.monotonic()
         for event in self._inotify.events() if self._inotify else ():
             owners = self._owners_of(event.path)
-            for window in self._windows:
+            for window in self.windows:
                 window.add(event, now, owners.get(window.function))
 
     def _owners_of(self, path: str) -> dict[str, Window]:
-        return {window.function: window for window in self._windows if path in window.given}
+        return {window.function: window for window in self.windows if path in window.given}
 
     def _forget(self) -> None:
         """Leave the events to the parent, after a fork."""
-        self._windows, self._reader = set(), None
+        self.windows, self._reader = set(), None
         self.stop()
 
 

@@ -10,18 +10,18 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Iterator, Sequence
-from typing import Any, Final, Protocol
+from collections.abc import Iterator
+from typing import Any, Final
 
-from agentflow.errors.user_code import module_of
 from agentflow.execution.cache.observing.callers import Caller, caller
-from agentflow.execution.cache.observing.catalogs import Catalogs
-from agentflow.execution.cache.observing.facts import Aspect, display_path
-from agentflow.execution.cache.observing.file_log import FileLog, file_names
+from agentflow.execution.cache.observing.facts import DATABASE, Aspect, display_path
 from agentflow.execution.cache.observing.folder_watch import WATCH
-from agentflow.execution.cache.observing.patches import Hook, HookTable
-from agentflow.execution.cache.observing.randomness import Draws
+from agentflow.execution.cache.observing.observer import Observer
+from agentflow.execution.cache.observing.patches import Hook, HookTable, WithShortcut
+from agentflow.execution.cache.observing.paths import file_names
 from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
+from agentflow.execution.cache.observing.shortcuts import call_open, call_stat
+from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
 
 _PATH_KEYWORDS: Final = frozenset(
     {
@@ -31,13 +31,11 @@ _PATH_KEYWORDS: Final = frozenset(
         *("database", "name", "store", "uri", "where"),
     }
 )
-_PATH_MODULES: Final = {"genericpath", "ntpath", "os", "pathlib", "posixpath"}
 _PATH_WORD: Final = re.compile(r"[^\s*-][^\s*]*[./\\][^\s*]+")
 _VIRTUAL_PATH: Final = re.compile(r"/vsi|\w\w+:")
 """Matches GDAL's names for a part of a file, such as `NETCDF:a.nc:rain`. Only the watch of folders sees that file."""
 _DATE_COMMAND: Final = re.compile(r"(?:^|\$\(|[`;|&])\s*date\b(?![^`;|&)]*\s(?:-d|--date|-r)\b)")
 _STARTERS: Final = {"agentflow", "asyncio", "concurrent", "os", "subprocess", "threading"}
-_METADATA_READERS: Final = {"stat", "lstat", "getsize", "getmtime", "getctime"}
 
 _SQL_PATH: Final = re.compile(
     r"""(?:\b(to|attach(?:\s+database)?|from|join)\s*|(read_\w+|\w+_scan|glob)\s*\(\s*\[?\s*)?"""
@@ -51,46 +49,23 @@ _SQL_RANDOM: Final = re.compile(
 _SQL_SEED: Final = re.compile(r"\b(setseed|repeatable)\b|\((system|bernoulli|reservoir)\s*,", re.IGNORECASE)
 
 
-class Observer(Protocol):
-    """What a hook uses of a call's observation."""
-
-    draws: Draws
-    uncacheable_reason: str
-    has_chart: bool
-    declares_files: bool
-
-    @property
-    def files(self) -> FileLog:
-        """The files that the call has used."""
-        ...
-
-    @property
-    def catalogs(self) -> Catalogs:
-        """The definitions in the call's connections to DuckDB."""
-        ...
-
-    def notice(self, hook: Hook, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Run another hook."""
-        ...
-
-    def watch(self, places: Sequence[str] = (), program: str = "") -> None:
-        """Watch folders for the files of native code or another process."""
-        ...
-
-    def note_clock(self, clock: str) -> None:
-        """Note that the call asks for the date."""
-        ...
+def _path(observer: Observer, source: Any) -> tuple[str, Caller] | None:
+    """Return the absolute path in an argument and the caller, if that use counts."""
+    path = observer.files.path_of(source)
+    if not path:
+        return None
+    stack = caller(5)  # this function, a hook, `notice`, and two more of this package
+    if stack.is_bookkeeping:
+        observer.files.logs.add(path)
+        return None
+    return path, stack
 
 
 def _paths(observer: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
-    """Yield the absolute paths in an argument that count, each with the caller."""
-    for source in sources if isinstance(sources, list | tuple) else (sources,):
-        if path := observer.files.path_of(source):
-            # Every hook runs within `notice`, which this package calls.
-            if (stack := caller(skipped=4)).is_bookkeeping:
-                observer.files.logs.add(path)
-            else:
-                yield path, stack
+    """Do the same for an argument that may be a list."""
+    for source in sources if isinstance(sources, (list, tuple)) else (sources,):
+        if found := _path(observer, source):
+            yield found
 
 
 def _argument(at: int, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
@@ -107,21 +82,24 @@ def _mode(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
 
 
 def _open(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
-    mode = _mode(args, kwargs)
-    if kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
+    if kwargs and kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
         return
-    for path, stack in _paths(observer, _argument(0, args, kwargs)):
-        if "w" in mode or "x" in mode:
-            observer.files.write(path, stack.memos)
-        elif "a" not in mode or "+" in mode:
-            observer.files.read(Aspect.CONTENTS, path, stack.memos)
-            WATCH.explain(path)
-        elif stack.packages - sys.stdlib_module_names - {"IPython"}:
-            # A library appends, as in `to_csv(mode="a")`, so the file is no log.
-            observer.uncacheable_reason = f"it appends to {display_path(path)}"
-        else:
-            observer.files.logs.add(path)
-            WATCH.explain(path, is_written=True)
+    found = _path(observer, _argument(0, args, kwargs))
+    if found is None:
+        return
+    path, stack = found
+    mode = _mode(args, kwargs)
+    if "w" in mode or "x" in mode:
+        observer.files.write(path, stack.memos)
+    elif "a" not in mode or "+" in mode:
+        observer.files.read(Aspect.CONTENTS, path, stack.memos)
+        WATCH.explain(path)
+    elif stack.packages - sys.stdlib_module_names - {"IPython"}:
+        # A library appends, as in `to_csv(mode="a")`, so the file is no log.
+        observer.uncacheable_reason = f"it appends to {display_path(path)}"
+    else:
+        observer.files.logs.add(path)
+        WATCH.explain(path, is_written=True)
 
 
 def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
@@ -132,45 +110,27 @@ def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *
 
 def _stat(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
     for found, stack in _paths(observer, path if dir_fd is None else None):
-        asked = stack.between[-1].f_code.co_name if stack.between else "stat"
-        if _is_globbing(stack):
-            continue
-        if not stack.packages <= _PATH_MODULES or asked in ("resolve", "realpath"):
-            observer.files.read(Aspect.EXISTENCE, found, stack.memos)
-            if not stack.packages <= sys.stdlib_module_names:  # a library may go on to open it in native code
-                observer.files.name(found)
-        elif asked in _METADATA_READERS:
-            observer.files.read(Aspect.METADATA, found, stack.memos)
-        else:
-            observer.files.test(found, stack.memos)
+        if (use := use_of_stat(stack)) is not None:
+            observer.files.add(use, found, memos=stack.memos)
 
 
 def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     for path, stack in _paths(observer, _argument(0, args, kwargs)):
-        if stack.packages <= _PATH_MODULES:
-            observer.files.test(path, stack.memos)
+        if stack.packages <= PATH_MODULES:
+            observer.files.add(Use.TEST, path, memos=stack.memos)
         else:
             _stat(observer, path)
 
 
 def _list(observer: Observer, path: Any = None) -> None:
     for found, stack in _paths(observer, path or "."):
-        if _is_globbing(stack):
+        if "glob" in stack.packages:  # see `use_of_stat`
             continue
         observer.files.read(Aspect.NAMES, found, stack.memos)
         user_scans = stack.user and not stack.between and "scandir" in stack.user.f_code.co_names
         if user_scans and os.path.isdir(found):
             for name in os.listdir(found):  # `DirEntry.stat` cannot be hooked
                 observer.files.read(Aspect.METADATA, os.path.join(found, name), stack.memos)
-
-
-def _is_globbing(stack: Caller) -> bool:
-    """Return whether a pattern is being matched. Only the matches count, not the other files of their folders."""
-    return any(
-        module_of(frame) == "glob"
-        or (module_of(frame).startswith("pathlib") and "glob" in frame.f_code.co_name)
-        for frame in stack.between
-    )
 
 
 def _glob(observer: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
@@ -308,9 +268,11 @@ def _method(hook: Hook) -> Hook:
 
 def _connect(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
     database = _argument(0, args, kwargs)
-    for path, stack in _paths(observer, None if str(database).startswith(":") else database):
+    if not str(database).startswith(":") and (found := _path(observer, database)):
+        path, stack = found
+        files = observer.files
         for suffix in ("", "-wal", ".wal"):  # the latest commits may be only in the log
-            observer.files.read(Aspect.DATABASE, path + suffix, stack.memos)
+            files.read(DATABASE, path + suffix, stack.memos)
 
 
 def _connect_engine(observer: Observer, engine: Any, *_: Any, **__: Any) -> None:
@@ -384,11 +346,11 @@ def _all(prefixes: str, names: str) -> str:
 _POLARS_FORMATS: Final = "avro csv delta excel ipc ipc_stream json lines ndjson ods parquet"
 
 FILE_HOOKS: Final[HookTable] = {
-    "builtins": {"open": _open},
-    "io": {"open": _open},
+    "builtins": {"open": WithShortcut(_open, call_open)},
+    "io": {"open": WithShortcut(_open, call_open)},
     "os": {
         "open": _open_descriptor,
-        "stat lstat": _stat,
+        "stat lstat": WithShortcut(_stat, call_stat),
         "access": _exists,
         "listdir scandir": _list,
         "remove unlink rmdir truncate utime": _change,

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from agentflow.execution.cache.observing.facts import HASHED_BYTES, Aspect, current_fact, files_of
-from agentflow.execution.cache.observing.file_log import local_path
+from agentflow.execution.cache.observing.paths import local_path
 from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
 
 

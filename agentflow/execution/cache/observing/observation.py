@@ -9,6 +9,7 @@ import functools
 import os
 import time
 from collections.abc import Mapping, Sequence
+from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -20,20 +21,16 @@ from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
-from agentflow.execution.cache.observing.file_log import (
-    FileLog,
-    is_file_name,
-    is_within,
-    leaves,
-    may_hold_path,
-)
+from agentflow.execution.cache.observing.file_log import FileLog
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
+from agentflow.execution.cache.observing.journal import Journal, PendingFacts, pending_facts, replay
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import Memo, MemoUse
 from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, bypasses_hook, listener
+from agentflow.execution.cache.observing.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.introspection.clock import word_for_now
@@ -51,6 +48,9 @@ PATCHES: Final = Hooks(
 HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""
 
+_SCALARS: Final = frozenset({str, int, float, bool, type(None), type(Path())})
+"""The types of arguments that neither hold a reader nor belong to a package that may open files in native code."""
+
 _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed; call {0}() by its name"
 _DECLARE: Final = "write af.File(path) for each, as an argument or in the function"
 
@@ -59,7 +59,8 @@ _DECLARE: Final = "write af.File(path) for each, as an argument or in the functi
 class Findings(msgspec.Struct, frozen=True, array_like=True):
     """The facts on which a result depends, the reason if it must not be stored, and the reason if it is random."""
 
-    facts: tuple[Fact, ...] = ()
+    facts: tuple[Fact, ...] | PendingFacts = ()
+    """They are pending only until they are stored or sent."""
     uncacheable_reason: str = ""
     randomness: str = ""
     has_chart: bool = False
@@ -128,12 +129,17 @@ class _CombinedHints(msgspec.Struct, frozen=True):
         )
 
 
+_NO_FUNCTION: Final[tuple[object, _CombinedHints]] = None, _CombinedHints.of(())
+
+
 class BatchObserver:
     """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
 
     def __init__(self) -> None:
         self._summaries: dict[int, _CombinedHints] = {}
-        """By the `id` of their hints."""
+        """By the `id` of their hints. Calls that share their hints are either all cached or all not."""
+        self.plain: tuple[object, _CombinedHints] = _NO_FUNCTION
+        """The latest function whose calls need nothing but the hooks, with its hints."""
 
     def prepare(self, hints: Sequence[Hints], is_cached: bool) -> _CombinedHints:
         """Have the hooks in place for a call, and combine its hints."""
@@ -144,6 +150,7 @@ class BatchObserver:
 
     def close(self) -> None:
         """Release the hooks."""
+        self.plain = _NO_FUNCTION
         if self._summaries:
             PATCHES.release(self, lingers=True)
 
@@ -164,59 +171,89 @@ class Observation:
         hashed only where a stamp cannot be trusted.
     batch : BatchObserver, optional
         That of its batch, unless it runs alone.
+
+    Attributes
+    ----------
+    journal : Journal
+        The latest uses of files, which `files` has yet to take over.
+    secs : float
+        The time that the hooks have taken.
     """
 
     # Most calls leave these as they are.
     has_chart = declares_files = False
+    uncacheable_reason = ""
     _files: FileLog | None = None
     _draws: Draws | None = None
     _window: Window | None = None
     _memo_use: MemoUse | None = None
     _named: list[str] | None = None
+    _own_batch: BatchObserver | None = None
+    _declared: frozenset[str] = frozenset()
     _program = ""
+    _began = 0.0
 
     def __init__(
         self,
         call: functools.partial[Any],
         hints: Sequence[Hints],
-        *,
         is_cached: bool = True,
         batch: BatchObserver | None = None,
     ) -> None:
+        self.is_cached = is_cached
+        self.is_open = True
+        self.journal: Journal = {}
+        self.secs = 0.0
+        self._call = call
+        if batch is None:
+            batch = self._own_batch = BatchObserver()
+        # The items of a map over paths or numbers need no more preparation than the previous one did.
+        function, code = batch.plain
+        is_like_previous = call.func is function and code.hints is hints
+        if is_like_previous and not call.keywords and _SCALARS.issuperset(map(type, call.args)):
+            self._code = code
+            self._arguments: Sequence[Any] = call.args
+        else:
+            self._prepare(hints, batch)
+        listener.set(self)
+
+    def _prepare(self, hints: Sequence[Hints], batch: BatchObserver) -> None:
+        """Do what has to precede the call, apart from listening to the hooks."""
         if listener.get() is not None:  # a worker's thread may have been started by a task
             listener.set(None)
-        self._batch, self._is_alone = batch or BatchObserver(), batch is None
-        code = self._code = self._batch.prepare(hints, is_cached)
+        call = self._call
+        code = self._code = batch.prepare(hints, self.is_cached)
         reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
         self.uncacheable_reason = reason or code.uncacheable_reason
-        self._call, self._hints, self._is_cached = call, hints, is_cached
-        self._given: list[str] = []
-        self._declared: set[str] = set()
-        self._is_open = True
+        self._arguments = leaves((*call.args, *call.keywords.values()))
         unhooked = code.unhooked
-        if hints and not is_cached and (unhooked or any(map(bypasses_hook, call.args))):
+        if hints and not self.is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
         if unhooked or bypasses_hook(call.func):
             self.uncacheable_reason = _UNHOOKED.format(unhooked or call.func.__name__)
-        if is_cached:
+        if self.is_cached:
             self._draws = Draws(code.uses_random)
         if code.reading_memos:
             self._memo_use = MemoUse(code.reading_memos)
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
-        arguments = self._arguments()
-        if code.mentions_files or code.names or may_hold_path(arguments):
+        is_native = code.is_opaque or is_opaque(function_in(call.func))
+        if code.mentions_files or code.names or may_hold_path(self._arguments):
             try:
-                self._begin(arguments)
+                self._begin(is_native)
             except Exception as error:
                 self.uncacheable_reason = _unobserved(error)
-        listener.set(self)
+        checks_each_call = code.may_read_clock or code.unhooked or code.reading_memos or PATCHES.may_vanish
+        if not (self.is_cached or is_native or checks_each_call or self.uncacheable_reason):
+            batch.plain = call.func, code
 
     @property
     def files(self) -> FileLog:
-        """The files of the call. Most short calls use none, so the log is made on demand."""
+        """The files that the call has used so far. Most short calls need only the journal, so this is made on demand."""
         if self._files is None:
-            self._files = vars(self).setdefault("_first_files", FileLog(hashes=self._is_cached))
+            self._files = vars(self).setdefault("_first_files", FileLog(hashes=self.is_cached))
+        if self.journal:
+            replay(self.journal, self._files)
         return self._files
 
     @property
@@ -238,8 +275,9 @@ class Observation:
 
     def notice(self, hook: Hook, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         """Run a hook, without observing the hook itself."""
-        if not self._is_open:  # its findings are being made, or a thread has outlived the call
+        if not self.is_open:  # its findings are being made, or a thread has outlived the call
             return None
+        began = time.perf_counter()
         token = listener.set(None)
         try:
             return hook(self, *args, **kwargs)
@@ -248,6 +286,7 @@ class Observation:
             return None
         finally:
             listener.reset(token)
+            self.secs += time.perf_counter() - began
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
@@ -264,7 +303,7 @@ class Observation:
 
     def close(self, value: Any) -> Findings:
         """Stop observing, and return the findings, given the call's result."""
-        self._is_open = False
+        self.is_open = False
         try:
             if self._window is not None:
                 WATCH.close(self._window)
@@ -272,47 +311,44 @@ class Observation:
         except Exception as error:
             return Findings(uncacheable_reason=_unobserved(error))
         finally:
-            del self._call  # a thread that outlives the call must not keep its arguments
+            del self._call, self._arguments  # a thread that outlives the call must not keep its arguments
             if self._window is not None:
                 LOADS.remove(self._window)
             if self._memo_use is not None:
                 self._memo_use.close()
-            if self._is_alone:
-                self._batch.close()
+            if self._own_batch is not None:
+                self._own_batch.close()
 
-    def _arguments(self) -> list[Any]:
-        return leaves((*self._call.args, *self._call.keywords.values()))
-
-    def _begin(self, arguments: list[Any]) -> None:
-        """Find the names of files among the arguments, and watch folders if native code may open others."""
-        code = self._code
-        self._files = FileLog(hashes=self._is_cached)  # the call has no other thread yet
-        is_native = code.is_opaque or is_opaque(function_in(self._call.func))
+    def _begin(self, is_native: bool) -> None:
+        """Find the files that the arguments declare, and watch folders if native code may open others."""
+        arguments = self._arguments
         for argument in arguments:
-            if is_file_name(argument):
-                self._given.append(str(argument))
             if type(argument) is File:
-                self._declared.add(os.path.abspath(argument))
+                self._declared |= {os.path.abspath(argument)}
             is_native = is_native or (type(argument) is not str and is_opaque(argument))
         # Most calls open their files through a hook. For `reuse=`, the rest can wait until native code runs or the call ends.
-        if self._is_cached:
+        if self.is_cached:
             self._note_named_files()
-        if is_native and (code.mentions_files or self._note_named_files() or any(places_in(arguments))):
+        if is_native and (self._code.mentions_files or self._note_named_files() or any(places_in(arguments))):
             self._open_window()
+
+    def _given_names(self) -> list[str]:
+        """Return the names of files among the arguments."""
+        return [str(argument) for argument in self._arguments if is_file_name(argument)]
 
     def _note_named_files(self) -> list[str]:
         """Note the files that the call's arguments and code name, once. Return the paths of the former."""
         if self._named is None:
             files = self.files
-            self._named = list(filter(None, map(files.path_of, self._given)))
+            self._named = list(filter(None, map(files.path_of, self._given_names())))
             for path in (*self._named, *filter(None, map(files.path_of, self._code.names))):
                 files.name(path)
         return self._named
 
     def _open_window(self) -> Window:
         if self._window is None:
-            places = list(places_in(self._arguments()))
-            places += [place for hint in self._hints for place in hint.places]
+            places = list(places_in(self._arguments))
+            places += [place for hint in self._code.hints for place in hint.places]
             paths = [*self._note_named_files(), *map(os.path.abspath, places)]
             window = WATCH.open(name_of(self._call.func), paths)
             self._window = vars(self).setdefault("_first_window", window)
@@ -323,14 +359,18 @@ class Observation:
         return self._window
 
     def _conclude(self, value: Any) -> Findings:
-        randomness = self.draws.close(value) if self._is_cached else ""
         reason = self.uncacheable_reason or PATCHES.uncacheable_reason
         memos = self._code.memos
-        if self._files is None and self._window is None and not memos:
+        if self._files is None and not (self.is_cached or memos):
+            pending = pending_facts(self.journal, (*self._arguments, *self._code.names))
+            if pending is not None:
+                return Findings(pending, reason)
+        randomness = self.draws.close(value) if self.is_cached else ""
+        if self.is_cached and not (self._files or self.journal or memos):
             return Findings((), reason, randomness, self.has_chart)
-        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self._is_cached else 0.0
+        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self.is_cached else 0.0
         files = self.files
-        if not all(map(files.has_read, self._given + self._code.names)):
+        if not all(map(files.has_read, self._given_names() + self._code.names)):
             self._note_named_files()
         facts, change = files.close(memos, self._window)
         if change and self._memo_use is not None:
@@ -354,7 +394,7 @@ class Observation:
             return f"more files were opened while it ran than the system could report; {_DECLARE}"
         if self._program and window.unwatched_reason:
             return f"the files of the program {self._program} cannot be observed ({window.unwatched_reason}); {_DECLARE}"
-        reader = next((hint.reader for hint in self._hints if hint.reader), "")
+        reader = next((hint.reader for hint in self._code.hints if hint.reader), "")
         if reader and not any(fact.aspect in DATA_ASPECTS for fact in facts):
             elsewhere = "none was in the working directory or in a folder that the call names"
             return (

@@ -17,7 +17,7 @@ import sys
 import types
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextvars import ContextVar
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE
 from agentflow._util.patching import Patches
@@ -28,7 +28,18 @@ from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
-HookTable: TypeAlias = Mapping[str, Mapping[str, Hook]]
+
+class WithShortcut(NamedTuple):
+    """A hook of a native function, and a cheaper way to observe its usual calls.
+
+    `shortcut(observation, hook, function, args, kwargs)` makes the call. A stand-in for the function gets only the hook.
+    """
+
+    hook: Hook
+    shortcut: Callable[[Any, Hook, Any, tuple[Any, ...], dict[str, Any]], Any]
+
+
+HookTable: TypeAlias = Mapping[str, Mapping[str, Hook | WithShortcut]]
 """By module, and then by dotted names that are separated by spaces."""
 
 listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
@@ -167,16 +178,20 @@ class HookSet:
         self.foreign.clear()
 
 
-def _hook(patches: Patches, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
+def _hook(
+    patches: Patches, module: str, path: str, entry: Hook | WithShortcut, proxies: dict[int, Proxy]
+) -> None:
     """Hook one function. Add its `Proxy` to `proxies` if that has yet to replace it in the variables of modules."""
     owner, target = _find(module, path)
     if target is None:  # this version does not have it, so nothing calls it
         return
+    hook, shortcut = entry if isinstance(entry, WithShortcut) else (entry, None)
     if type(target) is types.FunctionType:
         patches.once(target, divert, patches, target, functools.partial(_choose, hook))
         return
     proxy = _proxy_of(target, f"{module}:{path}")
     proxy.hook = hook
+    proxy.shortcut = shortcut if type(target) is types.BuiltinFunctionType else None
     if "." in path:
         patches.set_attribute(owner, path.rpartition(".")[2], proxy)
         return
@@ -302,12 +317,16 @@ class Proxy:
     def __init__(self, original: Any, address: str) -> None:
         functools.update_wrapper(self, original, updated=())
         self.hook: Hook | None = None
+        self.shortcut: Callable[..., Any] | None = None
         self._address = address
         self._needs_caller = address.startswith(_READS_CALLERS_VARIABLES)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the wrapped function, or what the hook chooses in its place."""
         __tracebackhide__ = True
+        observation = listener.get()
+        if self.shortcut and observation is not None and observation.is_open:
+            return self.shortcut(observation, self.hook, self.__wrapped__, args, kwargs)
         call = _choose(self.hook, self.__wrapped__, args, kwargs)
         if not self._needs_caller:
             return call(*args, **kwargs)
