@@ -3,7 +3,7 @@
     python tests/benchmarks/bench_ordinary.py [--only fits,tokens] [--rounds 3] [--write | --against COMMIT]
 
 It needs the `bench` extra. Each cluster has its own process, and each side runs a few items first, so its workers are up. A ratio
-is the median over alternating rounds. Every result is compared with the loop's.
+is the median over alternating rounds. Every result is compared with the loop's, and of random ones the mean.
 
 `--write` updates the table on the manual's page of figures. `--against` compares this checkout with an older commit
 (release 0.7 or later for `"auto"`) instead, and fails if a job has become more than a fifth slower.
@@ -12,6 +12,7 @@ is the median over alternating rounds. Every result is compared with the loop's.
 from __future__ import annotations
 
 import contextlib
+import math
 import statistics
 import tempfile
 import time
@@ -43,6 +44,8 @@ class Job(NamedTuple):
     """The threads of the other tools, if one for each core would be unfair to them."""
     is_rerun: bool = False
     """Whether the calls were made before, and only the step after them has changed."""
+    is_random: bool = False
+    """Whether each run has other results, of which only the mean can be compared."""
 
 
 def all_jobs(url: str) -> Iterator[Job]:
@@ -50,6 +53,8 @@ def all_jobs(url: str) -> Iterator[Job]:
     yield Job("rerun", "the same after an edit of a later step", jobs.score_forest, 14, is_rerun=True)
     yield Job("csv", "read 160 CSV files of 30,000 rows", jobs.read_sales, 160, jobs.csv_files)
     yield Job("simulation", "simulate 700 paths in pure Python", jobs.final_price, 700)
+    words = "700 Monte Carlo estimates with the global `random`"
+    yield Job("monte_carlo", words, jobs.chance_of_ruin, 700, is_random=True)
     urls = [f"{url}/{number}" for number in range(100)]
     yield Job("requests", "make 100 HTTP requests of 20 ms", jobs.fetch, 100, lambda *_: urls, threads=16)
     yield Job("tokens", "split 25,000 short texts into tokens", jobs.tokens, 25_000, jobs.reviews)
@@ -120,9 +125,15 @@ def measure(job: Job, sides: list[Side], rounds: int) -> list[list[float]]:
         for _ in range(rounds):
             seconds, results = zip(*[engine.time(partial(run, calls)) for engine, run in sides], strict=True)
             for found in results[1:]:
-                assert all(_is_same(*pair) for pair in zip(found, results[0], strict=True)), job.key
+                assert _agrees(job, found, results[0]), job.key
             times.append(list(seconds))
         return times
+
+
+def _agrees(job: Job, found: list[Any], expected: list[Any]) -> bool:
+    if job.is_random:
+        return len(found) == len(expected) and math.isclose(np.mean(found), np.mean(expected), rel_tol=0.1)
+    return all(_is_same(*pair) for pair in zip(found, expected, strict=True))
 
 
 def _is_same(one: Any, other: Any) -> bool:

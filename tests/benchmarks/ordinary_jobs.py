@@ -125,6 +125,17 @@ def final_price(seed: int) -> float:
     return price
 
 
+def chance_of_ruin(_: int) -> float:
+    """Draws from the global generator without a seed, as most simulations in notebooks do."""
+    ruined = 0
+    for _ in range(100):
+        capital = 10.0
+        for _ in range(50):
+            capital += random.gauss(0.1, 2)
+        ruined += capital < 0
+    return ruined / 100
+
+
 class _SlowHandler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         time.sleep(0.02)
