@@ -24,7 +24,8 @@ from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission.gate import AdmissionGate
 from agentflow.execution.global_state.calls import running_calls
 from agentflow.execution.global_state.hooks import follow_global_state
-from agentflow.execution.placement.function_placement import RunsOn
+from agentflow.execution.placement.function_placement import FunctionPlacement, RunsOn
+from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.task_context.output_hooks import follow_libraries
 from agentflow.execution.telemetry.losses import Losses, LossTable
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
@@ -276,10 +277,13 @@ class RunnerLauncher:
             node_id, incarnation, attempt, work, done, is_idle=self._is_idle
         ):
             return
+        first = work if isinstance(work, Order) else work[0]
         if self._enter_run:
-            self._enter_run((work if isinstance(work, Order) else work[0]).run, self._is_idle)
+            self._enter_run(first.run, self._is_idle)
         worker_runner = self._runner_of(node_id, incarnation, done)
-        if not isinstance(worker_runner.runner, ThreadRunner) and self._needs_threads(work):
+        placements = self.calls.placements_of([first])
+        needs_threads = any(placement.runs_on is RunsOn.THREADS for placement in placements)
+        if needs_threads and not isinstance(worker_runner.runner, ThreadRunner):
             if node_id not in self._on_threads:
                 threads = ThreadRunner(f"{node_id}/threads", sys.maxsize, clock=self.calls.clock)
                 self._on_threads[node_id] = self._new_worker_runner(node_id, threads, True, done)
@@ -288,7 +292,9 @@ class RunnerLauncher:
             self._on_capped()
         self._is_launching = True
         try:
-            self._patch_for(worker_runner)
+            # The first order stands for its batch: the worker returns those that have another `executor=`.
+            if not (placements and _always_leaves(placements[0])):
+                self._patch_for(worker_runner)
             worker_runner.start(work)
         finally:
             self._is_launching = False
@@ -303,17 +309,16 @@ class RunnerLauncher:
             self._workers[node_id] = current
         return current.worker_runner
 
-    def _needs_threads(self, work: Order | Sequence[Order]) -> bool:
-        first = work if isinstance(work, Order) else work[0]
-        return any(placement.runs_on is RunsOn.THREADS for placement in self.calls.placements_of([first]))
-
-    def expect_calls(self) -> None:
-        """Apply the patches that tasks need, such as those of `random`, if they were removed during a pause.
+    def expect_calls(self, table: CallTable) -> None:
+        """Apply the patches that a table's tasks need, such as those of `random`, if they were removed during a pause.
 
         The submitting thread calls this. If it were left to `launch`, the event loop could replace the random generators
         while the submitting thread is drawing numbers.
         """
         if self.is_closing or self in FOR_TASKS.holders:
+            return
+        placements = table.placements
+        if placements and all(map(_always_leaves, placements.by_position or placements.own)):
             return
         for worker_runner in self._current():
             self._patch_for(worker_runner)
@@ -452,3 +457,8 @@ class RunnerLauncher:
             left += runner.close(0.0)
         self.board.close()
         return left
+
+
+def _always_leaves(placement: FunctionPlacement | None) -> bool:
+    """Return whether no call of a function can run in this process. Those of "auto" may come back to threads at any time."""
+    return placement is not None and placement.asked == "processes"

@@ -170,6 +170,50 @@ def test_a_program_whose_calls_run_in_processes_is_not_patched():
         assert set(process_state.changes()) <= {"sys.stdout", "sys.stderr"}
 
 
+@pytest.mark.slow
+@pytest.mark.smoke
+@in_fresh_process
+def test_a_map_in_processes_patches_nothing_on_a_cluster_of_threads_and_its_output_arrives():
+    def work_with_files(folder):
+        return work(), os.listdir(folder)
+
+    with pytest.MonkeyPatch.context() as patcher, small_cluster(max_tasks=1) as cluster:
+        patcher.setattr(patching, "LINGER_SECS", SOON)
+        for _ in range(2):  # the second submission finds a runner
+            run = cluster.map(work_with_files, ["."], executor="processes")
+            (output,) = run.wait(SOON).frames.attempts().stdout
+            assert (output.count("at work"), output.count("3/3")) == (1, 1)
+        assert set(process_state.changes()) <= {"sys.stdout", "sys.stderr"}
+
+
+def is_patched(*_):
+    return hasattr(threading.Thread.start, "__wrapped__")
+
+
+class ListedByExpander:
+    def __iter__(self):
+        yield is_patched()
+
+
+@pytest.mark.slow
+@in_fresh_process
+def test_calls_on_threads_have_their_patches_after_calls_in_processes():
+    mixed, expanded = af.Workflow(), af.Workflow()
+    mixed.add(is_patched, mixed.add(abs, -1, executor="processes"))
+    expanded.map(bool, expanded.add(ListedByExpander, executor="processes"), executor="processes")
+    lock = threading.Lock()  # it keeps "auto" on threads
+    with small_cluster(max_tasks=1) as cluster:
+        for submit in (
+            lambda: cluster.submit(is_patched),
+            lambda: cluster.submit(lambda: is_patched(lock), executor="auto"),
+            lambda: cluster.submit(mixed),
+            lambda: cluster.submit(expanded),
+        ):
+            until(lambda: not is_patched())
+            cluster.submit(abs, -1, executor="processes").wait(SOON)
+            assert submit().result(timeout=SOON) in (True, [True])
+
+
 @leaves_no_change
 def test_other_executors_leave_no_patch():
     with ThreadPoolExecutor(1) as pool:
