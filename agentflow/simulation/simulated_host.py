@@ -18,6 +18,7 @@ from agentflow.core.machine import Machine
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvariantViolated
 from agentflow.execution.cache.observing.observation import PATCHES
+from agentflow.execution.cache.serving import checks_of
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.batch_run import BatchRun, time_limit_secs
 from agentflow.execution.worker.call_arguments import HeldInputs
@@ -270,7 +271,8 @@ class VirtualTasks:
         # The real duration does not follow from the seed, so only the result is kept.
         call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
         table = self._runner.table_in_memory(order)
-        with PATCHES.held() if table and table.hints else contextlib.nullcontext():
+        is_observed = table is not None and bool(checks_of([order], table))
+        with PATCHES.held() if is_observed else contextlib.nullcontext():
             done = perform(call, clock=lambda: self._driver.now)
         return CallOutcome(done.value, done.error, started, finished)
 

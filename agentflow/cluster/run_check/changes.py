@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 from typing import Final, NamedTuple
 
 from agentflow.cluster.run_check.survey import Survey
@@ -10,8 +11,9 @@ from agentflow.errors import AgentflowError
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.lookup import find_entries
 from agentflow.execution.cache.observing.facts import Fact, describe_change
-from agentflow.execution.cache.run_facts import findings_of
-from agentflow.execution.cache.unchanged import has_same_code
+from agentflow.execution.cache.run_facts import findings_of, needs_observation
+from agentflow.execution.cache.serving import checks_of
+from agentflow.execution.cache.unchanged import has_same_code, marks_of
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.compile import ITEMS_SUFFIX
@@ -24,11 +26,12 @@ _EARLY_RULES: Final = ("one_success", "one_failed", "always")
 
 
 class Change(NamedTuple):
-    """What has changed, as a clause; empty if nothing is known to have. Without `is_certain`, variables may have unseen."""
+    """What has changed, as a clause; empty if nothing is known to have. Without `is_certain`, something may have unseen."""
 
     what: str = ""
     is_certain: bool = True
     may_be_by_calls: bool = False
+    has_unknown_files: bool = False
 
 
 class Changes:
@@ -45,7 +48,10 @@ class Changes:
     def of(self, task: int) -> Change:
         """Return the first change that concerns a task."""
         what = self._of_inputs(task) or self._of_settings(task) or self._of_files(task)
-        return Change(what) if what else self._of_code(task)
+        change = Change(what) if what else self._of_code(task)
+        if not change.what and self._has_unknown_files(task):
+            return Change(is_certain=False, has_unknown_files=True)
+        return change
 
     def _of_inputs(self, task: int) -> str:
         state = self._survey.state
@@ -77,6 +83,26 @@ class Changes:
         hit = objects.kept(("value", attempt)).value
         found = find_entries(keys, [hit.key], is_used=False) if type(hit) is CachedValue else {}
         return tuple(fact for each in found.values() for fact in each.entry.facts or ())
+
+    def _has_unknown_files(self, task: int) -> bool:
+        """Return whether a call may have used files, and was not observed because of `cache=False`."""
+        survey = self._survey
+        if not self._has_opted_out(task) or checks_of([survey.order_of(task)], survey.table_of(task)):
+            return False
+        return self._may_use_files
+
+    def _has_opted_out(self, task: int) -> bool:
+        """Return whether a task has `cache=False`, or a task that has returned its workflow."""
+        order, maker = self._survey.order_of(task), self._survey.maker_of(task)
+        if order.base + order.call in self._survey.state.uncached:
+            return True
+        return maker is not None and self._has_opted_out(maker)
+
+    @functools.cached_property
+    def _may_use_files(self) -> bool:
+        """Whether the run would have been observed without `cache=False`."""
+        marks_of(self._run.flow, fingerprinter := Fingerprinter())
+        return needs_observation(self._run.flow, fingerprinter)
 
     def _of_code(self, task: int) -> Change:
         run = self._run

@@ -84,6 +84,10 @@ _UNRECORDED: Final = (
     "It reads a large variable or a connection, so the check cannot tell whether that has changed since the submission. "
     "If it has not, the run's result is wrong."
 )
+_UNOBSERVED: Final = (
+    "Its files were not recorded because of cache=False, so the check cannot tell whether one has changed since the call. "
+    "If nothing that it reads has changed, the run's result is wrong."
+)
 _OWN_STATE: Final = 'Create that object inside the function, or keep the order of a loop with executor="threads" and max_running=1.'
 _SEED: Final = (
     "If it draws from random or np.random, submit it with task_seed=1; give any other generator a seed that depends "
@@ -211,7 +215,7 @@ class Wording:
                 f"Then delete the stored results with {cluster}.cache.clear({group.function.name!r})."
             )
         if cause is Cause.MAY_HAVE_CHANGED:
-            sentences.insert(0, _UNRECORDED)
+            sentences.insert(0, _UNOBSERVED if change.has_unknown_files else _UNRECORDED)
         return " ".join(sentences)
 
     def _origin(self, target: Target, group: GroupKey) -> str:

@@ -73,7 +73,13 @@ from agentflow.execution.cache.keys import KeyMaker, Repeats
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
 from agentflow.execution.cache.reused_items import ReusedItems
-from agentflow.execution.cache.run_facts import RunHints, hints_of_flow, needs_observation
+from agentflow.execution.cache.run_facts import (
+    RunHints,
+    hints_for_workers,
+    hints_of_flow,
+    needs_observation,
+    unobserved_tasks,
+)
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
 from agentflow.execution.cache.values import CachedValue, is_evicted, loaded, put_hit
@@ -307,11 +313,13 @@ class RunManager:
         has_reuse = request.reuse is not None
         fingerprinter = Fingerprinter(is_thorough=has_reuse)
         marks = marks_of(flow, fingerprinter)
-        is_observed = request.observes and needs_observation(flow, fingerprinter)
+        unobserved = unobserved_tasks(flow, fingerprinter, has_cache=request.plan is not None)
+        has_other_calls = len(unobserved) < len(calls_in(flow))
+        is_observed = request.observes and has_other_calls and needs_observation(flow, fingerprinter)
         if is_observed:
             self.observe()
         hints = hints_of_flow(flow, fingerprinter) if is_observed or has_reuse else None
-        return _Code(marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints)
+        return _Code(marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints, unobserved)
 
     def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
         """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
@@ -398,7 +406,7 @@ class RunManager:
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about = (request.flow, code.marks)
         table.traceparent = traceparent
-        table.hints = code.hints if code.hints and code.hints.needs_observation else None
+        table.hints = code.hints and hints_for_workers(request.flow, code.hints, code.unobserved)
         return self._finalize(command, request.tick), table
 
     def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
@@ -915,6 +923,8 @@ class _Code(NamedTuple):
     """The user's functions as they were submitted, by which a later redefinition is recognized."""
     hints: RunHints | None
     """What the calls may read, such as files or a clock. Only a run that is observed or has `reuse=` needs them."""
+    unobserved: Collection[TaskId]
+    """The tasks that are not observed whatever they read, because they have `cache=False`."""
 
 
 class _FoundResults(NamedTuple):

@@ -38,6 +38,7 @@ ITEMS_BYTES: Final = 64 << 20
 """The items of a dynamic map are compared if together they are no larger."""
 
 _UNOBSERVED: Final = "it may use files, and the earlier run has no record of them"
+_OPTED_OUT: Final = "it had cache=False in the earlier run"
 _LACKED_SET_UP: Final = "calls of the earlier run lacked what the initializer has set up"
 
 
@@ -52,11 +53,14 @@ class RunTables(NamedTuple):
         For each task that returned a workflow, the attempts of that call and of the workflow's tasks, at any depth.
     with_effects : set
         Those of these tasks in whose workflows a task has `cache=False`.
+    uncached : set
+        The tasks and dynamic maps that have `cache=False` themselves.
     """
 
     sizes: Mapping[AttemptId, int] = {}
     inner: Mapping[TaskId, list[AttemptId]] = {}
     with_effects: Collection[TaskId] = ()
+    uncached: Collection[TaskId] = ()
 
 
 class Reusable(NamedTuple):
@@ -105,11 +109,15 @@ def reusable(
 
     def holds(task: TaskId, earlier: TaskId) -> bool:
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
-        call = flow.calls[task]
+        call, counterpart = flow.calls[task], maps.get(task) or same[task]
+        if counterpart in tables.uncached:  # its files were not observed
+            if flow.tasks[task].cache:
+                rerun_reasons[task] = _OPTED_OUT
+            return False
         reason = (
             USES_HANDLE if is_given_handle else clock_reason(call.fn, call.args, call.kwargs, hints.of(task))
         )
-        if not reason and _lacked_set_up(table, maps.get(task) or same[task]):
+        if not reason and _lacked_set_up(table, counterpart):
             reason = _LACKED_SET_UP
         if not reason:
             findings = results.findings(
@@ -304,7 +312,8 @@ def tables_of(run: RunState | None) -> RunTables:
             if task in run.uncached:
                 with_effects.add(run.ids[outer])
             outer = caller_of.get(outer)
-    return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects)
+    uncached = {run.ids[task].removesuffix(ITEMS_SUFFIX) for task in run.uncached}
+    return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects, uncached)
 
 
 def _callers(run: RunState) -> dict[int, int]:

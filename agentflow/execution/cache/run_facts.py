@@ -1,22 +1,23 @@
 """The facts of results that are not in a cache, by which `reuse=` knows whether their files or memoized helpers have changed.
 
-Any run may be reused later, so its calls are observed like cached ones, unless its code is understood to only compute. The
-findings of an attempt lie in the object store beside its value, and only if there are any.
+Any run may be reused later, so its calls are observed like cached ones, unless its code is understood to only compute, or they
+have `cache=False`. The findings of an attempt lie in the object store beside its value, and only if there are any.
 
 Invariant: findings are stored before their value, and deleted after it. Backups leave them out, so their absence means
-"no files" only while the store has the run's own entry, `("facts", key)`.
+"no files" only while the store has the run's own entry, `("facts", key)`, and never for a task with `cache=False`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.graph_search import reachable
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.workflow import calls_in
+from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.code_origin import installed_name
@@ -25,6 +26,8 @@ from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
+from agentflow.execution.module_variables.finding import variables_written
+from agentflow.execution.submission.definitions import code_in, is_users_function
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
 from agentflow.introspection.memoized import MEMOIZED
@@ -37,7 +40,7 @@ FACT_BYTES: Final = 250
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
 class RunHints(msgspec.Struct, frozen=True, array_like=True):
-    """The hints of a workflow's tasks. The tasks of a large map share the `usual` ones."""
+    """The hints of a workflow's tasks. The tasks of a large map share the `usual` ones. A task without any is not observed."""
 
     usual: tuple[Hints, ...]
     others: dict[TaskId, tuple[Hints, ...]] = {}
@@ -45,11 +48,47 @@ class RunHints(msgspec.Struct, frozen=True, array_like=True):
     @property
     def needs_observation(self) -> bool:
         """Whether any task does."""
-        return any(hint.needs_observation for hints in (self.usual, *self.others.values()) for hint in hints)
+        return _any_needs_observation([self.usual, *self.others.values()])
 
     def of(self, task: TaskId) -> tuple[Hints, ...]:
         """Return the hints of a task."""
         return self.others.get(task, self.usual)
+
+
+def unobserved_tasks(flow: Workflow, fingerprinter: Fingerprinter, *, has_cache: bool) -> Collection[TaskId]:
+    """Return the tasks with `cache=False`, unless they may load something for other calls.
+
+    A call that gets a value from a memo depends on the files that were read for it, and only the call that fills the memo
+    can show those. `fingerprinter` has the marks of the workflow.
+    """
+    if not (tasks := _opted_out(flow)):
+        return ()
+    reached = [part for code in fingerprinter.hashed_code() for part in _reached_by(code, fingerprinter)]
+    if _has_helpers(reached):
+        return ()
+    # Only a cache follows the files with which calls set up a module; see `set_up`. `reuse=` compares its variables.
+    may_set_up = has_cache and variables_written(filter(is_users_function, reached))
+    return () if may_set_up else tasks
+
+
+def _opted_out(flow: Workflow) -> set[TaskId]:
+    if all(node.cache for node in nodes_in(flow)):  # the items of a map share one node
+        return set()
+    ids = list(flow)
+    return {ids[at] for at, node in settings_in(flow).items() if not node.cache}
+
+
+def _reached_by(code: Any, fingerprinter: Fingerprinter) -> list[Any]:
+    """List the functions and memoized helpers that a piece of code reaches."""
+    _, digest, _ = fingerprinter.code_mark(code)
+    hashed = fingerprinter.hash_of(code)
+    # Hashing ends at the first variable that is too large or cannot be compared, such as a connection.
+    unhashed = () if digest else code_in([code])
+    return [*hashed.functions, *hashed.natives, *unhashed]
+
+
+def _has_helpers(reached: Iterable[Any]) -> bool:
+    return not {MEMOIZED, OncePerProcess}.isdisjoint(map(type, reached))
 
 
 def needs_observation(flow: Workflow, fingerprinter: Fingerprinter) -> bool:
@@ -82,6 +121,23 @@ def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     return RunHints(common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()})
 
 
+def hints_for_workers(flow: Workflow, hints: RunHints, unobserved: Collection[TaskId]) -> RunHints | None:
+    """Return the hints without those of the `unobserved` tasks, or None if no other task needs to be observed."""
+    if not unobserved:
+        return hints if hints.needs_observation else None
+    ids, dependencies, _ = flow.parts()
+    inputs = dict(zip(ids, dependencies, strict=True))
+    observed = [task for task in ids if task not in unobserved and task not in flow.sources]
+    # A call whose own code only computes may get an object that reads files, also from an unobserved task.
+    if not _any_needs_observation(map(hints.of, reachable(observed, inputs.__getitem__))):
+        return None
+    return RunHints(hints.usual, hints.others | dict.fromkeys(unobserved, ()))
+
+
+def _any_needs_observation(of_tasks: Iterable[tuple[Hints, ...]]) -> bool:
+    return any(hint.needs_observation for hints in of_tasks for hint in hints)
+
+
 def _of_code(code: Any, fingerprinter: Fingerprinter) -> Hints:
     hints = hints_of(fingerprinter.hash_of(code), _memos_of(code, fingerprinter))
     # Between runs even the built-in `open` has no hook. `reader_in` tells that from a reader that the code holds.
@@ -91,8 +147,7 @@ def _of_code(code: Any, fingerprinter: Fingerprinter) -> Hints:
 def _memos_of(code: Any, fingerprinter: Fingerprinter) -> tuple[Memo, ...]:
     """Return the memoized helpers of some code. Code without a digest is never reused, and may reach much data."""
     _, digest, _ = fingerprinter.code_mark(code)
-    has_helpers = not {MEMOIZED, OncePerProcess}.isdisjoint(map(type, fingerprinter.hash_of(code).natives))
-    return memos_in(code) if digest and has_helpers else ()
+    return memos_in(code) if digest and _has_helpers(fingerprinter.hash_of(code).natives) else ()
 
 
 def _functions(flow: Workflow) -> Iterable[Any]:

@@ -83,8 +83,7 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
             if (key := id(call.reaches)) not in shared:
                 shared[key] = Checks(call.ambient, [reach.hints for reach in call.reaches])
             found[attempt] = shared[key]
-        elif table.hints:
-            hints = table.hints_at(at)
+        elif table.hints and (hints := table.hints_at(at)):
             if (key := id(hints)) not in shared:
                 shared[key] = Checks([], hints, is_cached=False)
             found[attempt] = shared[key]
