@@ -26,6 +26,7 @@ from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
+from agentflow.execution.cache.unchanged import marks_of
 from agentflow.execution.module_variables.finding import variables_written
 from agentflow.execution.submission.definitions import code_in, is_users_function
 from agentflow.execution.task_context.once_per_process import OncePerProcess
@@ -132,6 +133,14 @@ def hints_for_workers(flow: Workflow, hints: RunHints, unobserved: Collection[Ta
     if not _any_needs_observation(map(hints.of, reachable(observed, inputs.__getitem__))):
         return None
     return RunHints(hints.usual, hints.others | dict.fromkeys(unobserved, ()))
+
+
+def hints_of_returned(flow: Workflow, of_maker: tuple[Hints, ...], *, has_cache: bool) -> RunHints:
+    """Return the hints of a workflow that a task has returned. The code of that task reaches that of its tasks."""
+    if not (of_maker and _opted_out(flow)):
+        return RunHints(of_maker)
+    marks_of(flow, fingerprinter := Fingerprinter())
+    return RunHints(of_maker, dict.fromkeys(unobserved_tasks(flow, fingerprinter, has_cache=has_cache), ()))
 
 
 def _any_needs_observation(of_tasks: Iterable[tuple[Hints, ...]]) -> bool:

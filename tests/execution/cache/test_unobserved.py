@@ -90,6 +90,11 @@ def test_only_the_other_tasks_of_a_workflow_are_observed(everywhere, path):
     assert observed_tasks(everywhere, everywhere.submit(two_readers(path))) == ["observed"]
 
 
+def test_only_the_other_tasks_of_a_returned_workflow_are_observed(everywhere, path):
+    run = everywhere.submit(two_readers, path, keep=True)
+    assert observed_tasks(everywhere, run) == ["two_readers/observed"]
+
+
 def test_a_cache_observes_only_the_other_tasks(tmp_path, path):
     with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache") as cluster:
         assert observed_tasks(cluster, cluster.submit(two_readers(path))) == ["observed"]
