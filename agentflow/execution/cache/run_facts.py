@@ -45,6 +45,8 @@ class RunHints(msgspec.Struct, frozen=True, array_like=True):
 
     usual: tuple[Hints, ...]
     others: dict[TaskId, tuple[Hints, ...]] = {}
+    may_opt_out: bool = False
+    """Whether `cache=False` would keep the tasks from being observed; see `unobserved_tasks`."""
 
     @property
     def needs_observation(self) -> bool:
@@ -64,7 +66,7 @@ def unobserved_tasks(flow: Workflow, fingerprinter: Fingerprinter, *, has_cache:
     """
     if not (tasks := _opted_out(flow)):
         return ()
-    reached = [part for code in fingerprinter.hashed_code() for part in _reached_by(code, fingerprinter)]
+    reached = _reached(fingerprinter)
     if _has_helpers(reached):
         return ()
     # Only a cache follows the files with which calls set up a module; see `set_up`. `reuse=` compares its variables.
@@ -79,13 +81,17 @@ def _opted_out(flow: Workflow) -> set[TaskId]:
     return {ids[at] for at, node in settings_in(flow).items() if not node.cache}
 
 
-def _reached_by(code: Any, fingerprinter: Fingerprinter) -> list[Any]:
-    """List the functions and memoized helpers that a piece of code reaches."""
-    _, digest, _ = fingerprinter.code_mark(code)
-    hashed = fingerprinter.hash_of(code)
-    # Hashing ends at the first variable that is too large or cannot be compared, such as a connection.
-    unhashed = () if digest else code_in([code])
-    return [*hashed.functions, *hashed.natives, *unhashed]
+def _reached(fingerprinter: Fingerprinter) -> list[Any]:
+    """List the functions and memoized helpers that the marked code reaches."""
+    reached: list[Any] = []
+    for code in fingerprinter.hashed_code():
+        _, digest, _ = fingerprinter.code_mark(code)
+        hashed = fingerprinter.hash_of(code)
+        reached += [*hashed.functions, *hashed.natives]
+        # Hashing ends at the first variable that is too large or cannot be compared, such as a connection.
+        if not digest:
+            reached += code_in([code])
+    return reached
 
 
 def _has_helpers(reached: Iterable[Any]) -> bool:
@@ -117,9 +123,12 @@ def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
     if reader := reader_in(fingerprinter):
         common += (Hints(unhooked=reader),)
     of_function = {key: (*hints, *common) for key, hints in own.items()}
+    may_opt_out = not _has_helpers(_reached(fingerprinter))
     if len(of_function) == 1:
-        return RunHints(of_function.popitem()[1])
-    return RunHints(common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()})
+        return RunHints(of_function.popitem()[1], {}, may_opt_out)
+    return RunHints(
+        common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()}, may_opt_out
+    )
 
 
 def hints_for_workers(flow: Workflow, hints: RunHints, unobserved: Collection[TaskId]) -> RunHints | None:
@@ -132,7 +141,7 @@ def hints_for_workers(flow: Workflow, hints: RunHints, unobserved: Collection[Ta
     # A call whose own code only computes may get an object that reads files, also from an unobserved task.
     if not _any_needs_observation(map(hints.of, reachable(observed, inputs.__getitem__))):
         return None
-    return RunHints(hints.usual, hints.others | dict.fromkeys(unobserved, ()))
+    return msgspec.structs.replace(hints, others=hints.others | dict.fromkeys(unobserved, ()))
 
 
 def hints_of_returned(flow: Workflow, of_maker: tuple[Hints, ...], *, has_cache: bool) -> RunHints:

@@ -85,7 +85,8 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
             found[attempt] = shared[key]
         elif table.hints and (hints := table.hints_at(at)):
             if (key := id(hints)) not in shared:
-                shared[key] = Checks([], hints, is_cached=False)
+                may_opt_out = table.hints.may_opt_out and not table.cache
+                shared[key] = Checks([], hints, is_cached=False, may_opt_out=may_opt_out)
             found[attempt] = shared[key]
     return found
 

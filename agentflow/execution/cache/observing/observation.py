@@ -33,6 +33,7 @@ from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, by
 from agentflow.execution.cache.observing.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.global_state.numpy_generator import NUMPY
+from agentflow.executors.base import THREAD_TIME
 from agentflow.introspection.clock import word_for_now
 
 
@@ -50,6 +51,9 @@ HASHING_SHARE: Final = 0.02
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None), type(Path())})
 """The types of arguments that neither hold a reader nor belong to a package that may open files in native code."""
+
+_FEW_USES: Final = 8
+"""The facts of a call with more entries in its journal are worked out when it ends."""
 
 _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed; call {0}() by its name"
 _DECLARE: Final = "write af.File(path) for each, as an argument or in the function"
@@ -177,7 +181,7 @@ class Observation:
     journal : Journal
         The latest uses of files, which `files` has yet to take over.
     secs : float
-        The time that the hooks have taken.
+        Most of the CPU time that observing has taken.
     """
 
     # Most calls leave these as they are.
@@ -277,7 +281,7 @@ class Observation:
         """Run a hook, without observing the hook itself."""
         if not self.is_open:  # its findings are being made, or a thread has outlived the call
             return None
-        began = time.perf_counter()
+        began = THREAD_TIME()
         token = listener.set(None)
         try:
             return hook(self, *args, **kwargs)
@@ -286,7 +290,7 @@ class Observation:
             return None
         finally:
             listener.reset(token)
-            self.secs += time.perf_counter() - began
+            self.secs += THREAD_TIME() - began
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
@@ -305,9 +309,13 @@ class Observation:
         """Stop observing, and return the findings, given the call's result."""
         self.is_open = False
         try:
-            if self._window is not None:
-                WATCH.close(self._window)
-            return self._conclude(value)
+            # Reading the CPU clock would take longer than ending such a call.
+            if len(self.journal) <= _FEW_USES and (pending := self._pending_facts()) is not None:
+                return Findings(pending, self.uncacheable_reason or PATCHES.uncacheable_reason)
+            began = THREAD_TIME()
+            findings = self._conclude(value)
+            self.secs += THREAD_TIME() - began
+            return findings
         except Exception as error:
             return Findings(uncacheable_reason=_unobserved(error))
         finally:
@@ -358,13 +366,19 @@ class Observation:
                 LOADS.add(window, self._memo_use.native_loads)
         return self._window
 
+    def _pending_facts(self) -> PendingFacts | None:
+        """Return the call's facts if its journal is all that matters."""
+        if self._files is not None or self.is_cached or self._code.memos:
+            return None
+        return pending_facts(self.journal, (*self._arguments, *self._code.names))
+
     def _conclude(self, value: Any) -> Findings:
+        if self._window is not None:
+            WATCH.close(self._window)
         reason = self.uncacheable_reason or PATCHES.uncacheable_reason
+        if len(self.journal) > _FEW_USES and (pending := self._pending_facts()) is not None:
+            return Findings(tuple(pending), reason)
         memos = self._code.memos
-        if self._files is None and not (self.is_cached or memos):
-            pending = pending_facts(self.journal, (*self._arguments, *self._code.names))
-            if pending is not None:
-                return Findings(pending, reason)
         randomness = self.draws.close(value) if self.is_cached else ""
         if self.is_cached and not (self._files or self.journal or memos):
             return Findings((), reason, randomness, self.has_chart)

@@ -103,8 +103,8 @@ def _key_of(observer: Observer, use: Use | None, args: tuple[Any, ...]) -> tuple
         use = use or use_of_stat(stack)
         if use is None or stack.memos or stack.is_bookkeeping or len(observer.journal) >= MAX_ENTRIES:
             return None
+        # A system call may wait for the GIL, so only the time until here is sure to be CPU time.
+        observer.secs += perf_counter() - began
         return use, name, folder_for(name)
     except Exception:  # the hook meets it again, and keeps the result from being used
         return None
-    finally:
-        observer.secs += perf_counter() - began

@@ -77,7 +77,7 @@ def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
     yield from _limits(run)
     yield from _retries(run)
     yield from _start(run)
-    overheads = [*_tiny_calls(run), *_copying(run), *_turns(run)]
+    overheads = [*_tiny_calls(run), *_copying(run), *_observing(run), *_turns(run)]
     yield from overheads
     # Overhead fills the slots, holds the GIL and stretches some calls, so the other rules would report its symptoms.
     if not any(each.saved_secs > run.secs / 2 for each in overheads):
@@ -235,16 +235,29 @@ def chunksize_for(call_secs: float, calls_per_slot: float) -> str:
 
 
 def _copying(run: Measures) -> Iterator[Bottleneck]:
-    if secs := min(run.setting.losses.copy_secs, run.cpu_secs):
-        # If the calls mostly waited for the processor, the copies have their share of that too.
-        is_computing = run.waited_for(Reason.GIL, Reason.CORES) > run.secs / 2 or run.cores_used > 1
-        saved = run.busy_secs * secs / run.cpu_secs if is_computing else secs
+    if saved := _saved_by_computing_less(run, run.setting.losses.copy_secs):
         fact = f"Copying the same arguments for each call took {seconds(saved)}"
         remedy = (
             "If the calls only read them, a function that refers to them needs no copies: "
             "cluster.map(lambda item: f(item, data), items)"
         )
         yield Bottleneck("copying", saved, fact, remedy)
+
+
+def _observing(run: Measures) -> Iterator[Bottleneck]:
+    if saved := _saved_by_computing_less(run, run.setting.losses.observing_secs):
+        fact = f"Recording the calls' files for a later reuse= took at least {seconds(saved)}"
+        yield Bottleneck(
+            "observing", saved, fact, "If you will not reuse the results, cache=False would save that"
+        )
+
+
+def _saved_by_computing_less(run: Measures, cpu_secs: float) -> float:
+    if not (secs := min(cpu_secs, run.cpu_secs)):
+        return 0.0
+    # If the calls mostly waited for the processor, that work has its share of the waiting too.
+    is_computing = run.waited_for(Reason.GIL, Reason.CORES) > run.secs / 2 or run.cores_used > 1
+    return run.busy_secs * secs / run.cpu_secs if is_computing else secs
 
 
 def _turns(run: Measures) -> Iterator[Bottleneck]:
