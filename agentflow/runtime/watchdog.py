@@ -114,6 +114,12 @@ def _no_collection() -> contextlib.AbstractContextManager[None]:
     return gc_paused() if sys.version_info < (3, 12) else contextlib.nullcontext()
 
 
+def thread_ids() -> set[int]:
+    """Return the threads that are running Python code, including those that `threading` has not started."""
+    with _no_collection():
+        return set(sys._current_frames())
+
+
 def innermost_frame(thread: int) -> FrameType | None:
     """Return the frame that another thread is executing, or None if the thread has ended."""
     with _no_collection():

@@ -1,7 +1,8 @@
 """Gives each call that seeds NumPy's global generator a stream of its own.
 
 The global `RandomState` stays the same object, since SciPy, scikit-learn and `from numpy.random import seed` refer to it. It
-gets a stand-in for its bit generator, which notices seeding, and whose lock selects the caller's stream before each draw.
+gets a stand-in for its bit generator, which notices seeding. Once a call has seeded, the stand-in's lock selects the caller's
+stream before each draw.
 """
 
 from __future__ import annotations
@@ -11,11 +12,19 @@ import logging
 import operator
 import pickle
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any, ClassVar, Final
 
-from agentflow._util.patching import Patches
-from agentflow.execution.global_state.calls import LOCK, RunningCall, Share, call_here
+from agentflow._util.patching import FOR_TASKS, Patches
+from agentflow.execution.global_state.calls import LOCK, RunningCall, Share, call_here, current
+from agentflow.execution.global_state.numpy_lock import (
+    EARLY_DRAWS,
+    DrawLock,
+    note_draws_under,
+    start_routing,
+    stop_routing,
+)
 
 NUMPY: Final = "numpy.random"
 
@@ -27,12 +36,16 @@ _NO_STATE: Final = {"bit_generator": "MT19937", "state": None}
 _unused: Final[dict[type, list[Any]]] = {}
 """The bit generators of ended calls, by class. None is freed: a `Generator` made from the stand-in may point into one."""
 
+_need_routing: Final[set[object]] = set()
+"""The shares of the running calls, and the threads that are about to make one. `LOCK` guards it."""
+
 
 class _Stream:
     """A bit generator, with the second of a pair of normal numbers, which `RandomState` keeps. `LOCK` guards it."""
 
     def __init__(self, bits: Any) -> None:
         self.bits = bits
+        self.call: RunningCall | None = None
         self.gauss: float | None = None
         self.changes = 0
 
@@ -45,6 +58,7 @@ class _Seeded(Share):
         self.stream = _Stream(self._unused.pop() if self._unused else kind(0))
         self._changes = router.program.changes
         self.is_private = False
+        _need_routing.add(self)
 
     def close(self, *, is_last: bool) -> None:
         router, program = self._router, self._router.program
@@ -53,14 +67,50 @@ class _Seeded(Share):
             program.bits.state, program.gauss = self.stream.bits.state, router.pending_gauss()
         router.select(program)
         self._unused.append(self.stream.bits)
+        _need_routing.discard(self)
+
+
+def _share_of(call: RunningCall) -> _Seeded:
+    """Give a call a stream, once all draws are routed."""
+    thread = threading.get_ident()
+    with LOCK:
+        try:
+            _need_routing.add(thread)
+            start_routing(_enter_routed)
+            EARLY_DRAWS.wait(call)
+            share = call.share(_Seeded)
+        finally:
+            _need_routing.discard(thread)
+            # The routing outlasts the call, since the next one is likely to seed too.
+            FOR_TASKS.undo_later(_stop_routing, _stop_routing)
+        share.stream.call = call
+        return share
+
+
+def _stop_routing() -> None:
+    with LOCK:
+        if not _need_routing:  # a call may have seeded while the patches were being removed
+            stop_routing()
+
+
+def _enter_routed() -> None:
+    """Acquire `LOCK` for a draw, and select the caller's stream."""
+    try:
+        LOCK.acquire()
+        router = Router.latest
+        # Most draws of a seeded call find its stream selected. Only the program's `changes` matter.
+        if (router.selected.call or False) is not current.get() and not router.is_switching:
+            router.stream_here().changes += 1
+    except BaseException:  # such as KeyboardInterrupt, after which NumPy does not call `__exit__`
+        if LOCK._is_owned():
+            LOCK.release()
+        raise
 
 
 class Router:
-    """The lock of NumPy's global generator. `LOCK` guards its fields."""
+    """Selects the stream from which NumPy's global generator draws. `LOCK` guards its fields."""
 
     latest: ClassVar[Router]
-    on_draw: ClassVar[Callable[[], None] | None] = None
-    """Called before each draw."""
     is_refused: ClassVar[bool] = False
     """Whether this version of NumPy does not take the stand-in."""
 
@@ -70,26 +120,13 @@ class Router:
         self.stand_in = _StandIn(self)
         self.is_switching = False
 
-    def __enter__(self) -> None:
-        try:
-            LOCK.acquire()
-            if not self.is_switching:
-                if (on_draw := Router.on_draw) is not None:
-                    on_draw()
-                self.stream_here().changes += 1
-        except BaseException:  # such as KeyboardInterrupt, after which NumPy does not call `__exit__`
-            if LOCK._is_owned():
-                LOCK.release()
-            raise
-
-    __exit__ = LOCK.__exit__
-    acquire, release = __enter__, LOCK.release
-
     def stream_here(self, *, is_seeding: bool = False) -> _Stream:
-        """Select the caller's stream, and return it."""
-        stream, call = self.program, call_here()
-        if call is not None and (share := call.share(_Seeded) if is_seeding else call.shares.get(_Seeded)):
-            stream = share.stream
+        """Select the caller's stream, and return it. If it `is_seeding`, this may wait for other threads' draws."""
+        call = call_here()
+        if call is not None and is_seeding and _Seeded not in call.shares:
+            _share_of(call)
+        share = None if call is None else call.shares.get(_Seeded)
+        stream: _Stream = self.program if share is None else share.stream
         if stream is not self.selected:
             self.select(stream)
         return stream
@@ -99,7 +136,8 @@ class Router:
         if self.module.get_bit_generator() is self.stand_in:
             self.selected.gauss, self.selected = self.pending_gauss(), stream
             self._switch(self.module.set_bit_generator, self.stand_in)
-            self.set_gauss(stream.gauss)
+            if stream.gauss is not None:  # NumPy has just dropped the pending number
+                self.set_gauss(stream.gauss)
 
     def pending_gauss(self) -> float | None:
         """Return the normal number that the global generator has kept for its next draw."""
@@ -135,14 +173,15 @@ class _StandIn:
     """Stands for the bit generator of the caller's stream."""
 
     def __init__(self, router: Router) -> None:
-        self.lock = router
+        self._router = router
+        self.lock = DrawLock()
 
     # NumPy calls `_legacy_seeding` only on an instance of this class.
-    __class__ = property(lambda self: self.lock.module.MT19937)
+    __class__ = property(lambda self: self._router.module.MT19937)
 
     def _legacy_seeding(self, seed: Any) -> _Unlocker:
         with LOCK:
-            stream = self.lock.stream_here(is_seeding=seed is not None)
+            stream = self._router.stream_here(is_seeding=seed is not None)
             stream.changes += 1
             if isinstance(stream.bits, self.__class__):
                 stream.bits._legacy_seeding(seed)
@@ -155,20 +194,20 @@ class _StandIn:
     @property
     def state(self) -> Any:
         with LOCK:
-            return dict(_NO_STATE) if self.lock.is_switching else self.lock.stream_here().bits.state
+            return dict(_NO_STATE) if self._router.is_switching else self._router.stream_here().bits.state
 
     @state.setter
     def state(self, state: Any) -> None:
         with LOCK:
-            if not self.lock.is_switching:
-                stream = self.lock.stream_here(is_seeding=True)
+            if not self._router.is_switching:
+                stream = self._router.stream_here(is_seeding=True)
                 stream.changes += 1
                 stream.bits.state = state
-                self.lock.set_gauss(state["gauss"] if state.get("has_gauss") else None)
+                self._router.set_gauss(state["gauss"] if state.get("has_gauss") else None)
 
     def __getattr__(self, name: str) -> Any:
         with LOCK:
-            stream = self.lock.selected if self.lock.is_switching else self.lock.stream_here()
+            stream = self._router.selected if self._router.is_switching else self._router.stream_here()
             return getattr(stream.bits, name)
 
     def __reduce__(self) -> Any:
@@ -177,7 +216,7 @@ class _StandIn:
 
 def give_private_stream(call: RunningCall) -> None:
     """Give a call a stream to seed, which never passes to the program."""
-    call.share(_Seeded).is_private = True
+    _share_of(call).is_private = True
 
 
 def numpy_state() -> bytes:
@@ -200,6 +239,7 @@ def _install() -> None:
             _PATCHES.undo_later(_install, _uninstall, router)
             router.module.set_bit_generator(router.stand_in)
             router.set_gauss(gauss)
+        note_draws_under(router.program.bits)
     except (AttributeError, TypeError, ValueError) as error:
         _warn_of_refusal(str(error))
         _PATCHES.set_attribute(Router, "is_refused", True)

@@ -2,19 +2,23 @@
 
 The call gets the real one because `random.random` is native: a reference to it in a closure or an argument cannot be hooked.
 A call with `task_seed=` that reaches no such reference gets a generator of its own instead, and needs no turn.
+
+Until the first such call only `seed` and `setstate` are hooked, and a draw runs none of this code.
 """
 
 from __future__ import annotations
 
 import _random
+import contextlib
 import functools
 import random as _module
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
 from types import BuiltinMethodType
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from agentflow._util.patching import FOR_TASKS
-from agentflow.execution.cache.observing.patches import rebind
+from agentflow.execution.cache.observing.patches import divert, rebind
 from agentflow.execution.global_state.calls import (
     LOCK,
     TURN,
@@ -24,10 +28,13 @@ from agentflow.execution.global_state.calls import (
     call_here,
     current,
 )
+from agentflow.execution.global_state.early_draws import EarlyDraws
 from agentflow.introspection.global_generators import global_generator
+from agentflow.runtime.watchdog import stack_of, thread_ids, variables_in
 
 _NATIVE: Final[Any] = _random.Random
 _REAL: Final = global_generator("random")
+_SETTERS: Final[Any] = (_module.Random.seed, _module.Random.setstate)
 _COPY: Final = _NATIVE(0)
 _draw_float: Final = _NATIVE.random
 _draw_bits: Final = _NATIVE.getrandbits
@@ -38,6 +45,9 @@ _seeded: Final[set[_Seeded]] = set()
 
 _private: Final[set[_Private]] = set()
 """Those that need no turn."""
+
+_need_routing: Final[set[object]] = set()
+"""The reasons for which the global generator has the class `Random` of this module. `LOCK` guards it."""
 
 
 def is_native(value: Any) -> bool:
@@ -83,11 +93,45 @@ class _Seeded(TurnShare):
 
 def give_private_stream(call: RunningCall, draws_natively: Callable[[], bool]) -> None:
     """Give a call a stream to seed, which never passes to the program."""
-    FOR_TASKS.once(_replace_native_functions, _replace_native_functions)
+    FOR_TASKS.once(_route, _route)
     if draws_natively():
-        call.share(_Seeded).is_private = True
+        _lend_to(call).is_private = True
     else:
         call.share(_Private)
+
+
+def _notice_seed(original: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    """Give a call its stream before it sets the state of the global generator."""
+    if args and args[0] is _REAL and (call := call_here()) is not None and _Private not in call.shares:
+        value = args[1] if len(args) > 1 else kwargs.get("a", kwargs.get("state"))
+        if value is not None:
+            FOR_TASKS.once(_route, _route)
+            _lend_to(call)
+    return original
+
+
+def _lend_to(call: RunningCall) -> _Seeded:
+    if _EARLY_DRAWS.are_possible:
+        _EARLY_DRAWS.wait(call)
+    return call.share(_Seeded)
+
+
+def _is_used_natively() -> bool:
+    """Return whether another thread is in a function of `random` that has looked up a native method."""
+    for thread in thread_ids() - {threading.get_ident()}:
+        stack = stack_of(thread)
+        for frame in (each for each in stack if each.f_globals is vars(_module)):
+            variables = variables_in(frame)
+            # These three are between `super()` and the call of its method only while they are the innermost frame.
+            may_be_in_super = frame is stack[-1] and frame.f_code.co_name in ("seed", "getstate", "setstate")
+            if any(map(is_native, variables.values())) or (
+                may_be_in_super and variables.get("self") is _REAL
+            ):
+                return True
+    return False
+
+
+_EARLY_DRAWS: Final = EarlyDraws("random", _is_used_natively)
 
 
 def _private_here() -> _Private | None:
@@ -106,9 +150,6 @@ def _generator() -> Any:
 
 
 def _set(method: Any, value: Any) -> None:
-    if (call := call_here()) is not None and _Private not in call.shares:
-        FOR_TASKS.once(_replace_native_functions, _replace_native_functions)
-        call.share(_Seeded)
     with LOCK:
         method(_generator(), value)
 
@@ -160,9 +201,11 @@ class _Routed(_random.Random):
 
 
 class Random(_module.Random, _Routed):  # type: ignore[misc]
-    """The class of the global generator while it is hooked. `module_of_generator` relies on its name."""
+    """The class of the global generator while draws are routed. `module_of_generator` relies on its name."""
 
     __slots__ = ()
+
+    is_seeding_hooked: ClassVar[bool] = False
 
     gauss_next = property(
         lambda _: _variables()["gauss_next"], lambda _, value: _variables().update(gauss_next=value)
@@ -174,13 +217,41 @@ class Random(_module.Random, _Routed):  # type: ignore[misc]
 
 def is_hooked() -> bool:
     """Return whether `follow_python` is in effect."""
-    return type(_REAL) is Random
+    return Random.is_seeding_hooked
 
 
 def follow_python() -> None:
-    """Hook the global generator."""
-    FOR_TASKS.undo_later(follow_python, setattr, _REAL, "__class__", type(_REAL))
-    _REAL.__class__ = Random
+    """Hook the functions that set the state of the global generator."""
+    # A subclass could notice them too, but Python finds an object's methods more slowly once its class has been changed.
+    for function in _SETTERS:
+        divert(FOR_TASKS, function, _notice_seed)
+    FOR_TASKS.set_attribute(Random, "is_seeding_hooked", True)
+
+
+@contextlib.contextmanager
+def unpickling_with_hooks() -> Iterator[None]:
+    """Make a `random.random` that a block unpickles a routed function. `_route` would find it only in a module."""
+    block = object()
+    try:
+        _start_routing(block)
+        yield
+    finally:
+        _stop_routing(block)
+
+
+def _start_routing(reason: object) -> None:
+    with LOCK:
+        _need_routing.add(reason)
+        if type(_REAL) is not Random:
+            _REAL.__class__ = Random
+            _EARLY_DRAWS.expect()
+
+
+def _stop_routing(reason: object) -> None:
+    with LOCK:
+        _need_routing.discard(reason)
+        if not _need_routing:
+            _REAL.__class__ = _module.Random
 
 
 class _Hooked(functools.partial[Any]):
@@ -211,9 +282,11 @@ def _hooked(native: Any) -> _Hooked:
     return hooked
 
 
-def _replace_native_functions() -> None:
-    """Hook `random.random` and `random.getrandbits` in all modules. That slows them, so it waits for the first seed."""
+def _route() -> None:
+    """Route all draws until the patches are removed, and hook `random.random` and `getrandbits` in all modules."""
+    FOR_TASKS.undo_later(_stop_routing, _stop_routing, _route)
+    _start_routing(_route)
     functions = (_module.random, _module.getrandbits)
     pairs = [(each, _hooked(each)) for each in functions if is_native(each)]
-    FOR_TASKS.undo_later(_replace_native_functions, lambda: rebind({id(new): old for old, new in pairs}))
+    FOR_TASKS.undo_later(_route, lambda: rebind({id(new): old for old, new in pairs}))
     rebind({id(old): new for old, new in pairs})

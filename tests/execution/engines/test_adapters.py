@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import calendar
+import contextvars
 import functools
 import gc
 import importlib
@@ -918,6 +919,17 @@ def test_the_scheduler_of_dask_retains_no_result_in_its_events(two_threads):
     with af.Cluster(masters=1, executor=two_threads) as cluster:
         assert cluster.map(str.upper, ["private"] * 20).result(timeout=SOON) == ["PRIVATE"] * 20
     assert not [topic for topic, events in two_threads.get_events().items() if "PRIVATE" in str(events)]
+
+
+def test_a_function_of_random_that_was_sent_before_the_first_seed_leaves_a_seeded_stream_alone(cluster):
+    draw = random.Random.random.__get__(random.seed.__self__)
+
+    def seeded():
+        random.seed(1)
+        contextvars.Context().run(draw)  # as another task would
+        return random.random()
+
+    assert cluster.submit(seeded).result(timeout=SOON) == random.Random(1).random()
 
 
 def test_task_seed_gives_the_numbers_of_any_other_executor(cluster):

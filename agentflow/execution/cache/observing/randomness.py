@@ -19,7 +19,9 @@ from agentflow.errors.user_code import module_of
 from agentflow.execution.cache.observing.callers import Caller, caller
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.cache.observing.torch_draws import TorchDraws
+from agentflow.execution.global_state.calls import LOCK
 from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy, numpy_state
+from agentflow.execution.global_state.numpy_lock import DrawLock, watch_draws
 from agentflow.introspection.call_sites import loads_of_call, pause_offsets, variable_uses
 from agentflow.introspection.global_generators import global_generator
 
@@ -129,21 +131,23 @@ def _is_switched_off(frame: types.FrameType) -> bool:
 # --- NumPy ------------------------------------------------------------------------------------------------------
 
 
-def _report_draw() -> None:
-    observation = listener.get()
-    if observation is not None and observation.draws in _undecided:
+def _report_draw(lock: DrawLock) -> Any:
+    if _undecided and (observation := listener.get()) is not None and observation.draws in _undecided:
         observation.notice(_note_draw, (), {})
+    return lock.enter
 
 
 def _note_draw(observation: Any) -> None:
-    if _counts(caller()):
-        observation.draws.suspect(NUMPY)
+    with LOCK:
+        # The router takes the lock too, when it selects a stream.
+        if not Router.latest.is_switching and _counts(caller()):
+            observation.draws.suspect(NUMPY)
 
 
 def observe_numpy(patches: Patches) -> None:
     """Make NumPy's global generator report its draws."""
     follow_numpy(patches)
-    patches.set_attribute(Router, "on_draw", _report_draw)
+    watch_draws(patches, _report_draw)
     if Router.is_refused:
         for draws in _undecided.copy():
             draws.suspect(NUMPY)
