@@ -459,7 +459,7 @@ def test_the_hooks_on_randomness_come_only_with_a_cache():
         with open(__file__):
             return set(process_state.changes())
 
-    of_cache = {"uuid.uuid4.__code__", "random.Random.seed.__code__", "numpy.random.seed"}
+    of_cache = {"uuid.uuid4.__code__", "random.SystemRandom.random.__code__", "numpy.random.seed"}
     with small_cluster() as cluster:
         changes = cluster.submit(hooked).result(timeout=SOON)
     assert ("builtins.open" in changes, changes & of_cache) == (True, set())

@@ -188,7 +188,6 @@ class Observation:
     has_chart = declares_files = False
     uncacheable_reason = ""
     _files: FileLog | None = None
-    _draws: Draws | None = None
     _window: Window | None = None
     _memo_use: MemoUse | None = None
     _named: list[str] | None = None
@@ -236,7 +235,7 @@ class Observation:
         if unhooked or bypasses_hook(call.func):
             self.uncacheable_reason = _UNHOOKED.format(unhooked or call.func.__name__)
         if self.is_cached:
-            self._draws = Draws(code.uses_random)
+            self.draws = Draws(code.uses_random)
         if code.reading_memos:
             self._memo_use = MemoUse(code.reading_memos)
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
@@ -260,13 +259,12 @@ class Observation:
             replay(self.journal, self._files)
         return self._files
 
-    @property
+    @functools.cached_property
     def draws(self) -> Draws:
-        """The randomness of the call. It does not matter to `reuse=`, so without a cache it is made only for a hook."""
-        if self._draws is None:
-            self._draws = Draws(False, checks_torch=False)
-            self._draws.close(None)
-        return self._draws
+        """The randomness of the call. Without a cache it does not matter, but another cluster's hooks may ask for it."""
+        ignored = Draws(False, checks_torch=False)
+        ignored.close(None)
+        return ignored
 
     @functools.cached_property
     def catalogs(self) -> Catalogs:
