@@ -25,7 +25,8 @@ HERE, PROGRAM = os.getcwd(), os.getpid()"""
 HELPERS = (
     "@dataclasses.dataclass\nclass Point:\n    x: int\n    tags: list",
     "async def later(i, n):\n    await asyncio.sleep(0)\n    print(f'<printed {i}>')\n    return [n, af.current_task().task]",
-    "def read_input(i):\n    with open(f'{HERE}/input-{i}') as file:\n        return int(file.read())",
+    "def read_input(i):\n    if os.path.exists(f'{HERE}/output-{i}'):\n        return 0\n"
+    "    with open(f'{HERE}/input-{i}') as file:\n        return int(file.read(os.path.getsize(file.name)))",
     "def in_thread(work):\n    found = []\n    thread = threading.Thread(target=lambda: found.append(work()))\n"
     "    thread.start()\n    thread.join()\n    return found[0]",
     "BUFFERS = {}",

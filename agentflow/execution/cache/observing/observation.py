@@ -52,7 +52,7 @@ HASHING_SHARE: Final = 0.02
 _SCALARS: Final = frozenset({str, int, float, bool, type(None), type(Path())})
 """The types of arguments that neither hold a reader nor belong to a package that may open files in native code."""
 
-_FEW_USES: Final = 8
+FEW_USES: Final = 8
 """The facts of a call with more entries in its journal are worked out when it ends."""
 
 _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed; call {0}() by its name"
@@ -308,7 +308,7 @@ class Observation:
         self.is_open = False
         try:
             # Reading the CPU clock would take longer than ending such a call.
-            if len(self.journal) <= _FEW_USES and (pending := self._pending_facts()) is not None:
+            if len(self.journal) <= FEW_USES and (pending := self._pending_facts()) is not None:
                 return Findings(pending, self.uncacheable_reason or PATCHES.uncacheable_reason)
             began = THREAD_TIME()
             findings = self._conclude(value)
@@ -374,7 +374,7 @@ class Observation:
         if self._window is not None:
             WATCH.close(self._window)
         reason = self.uncacheable_reason or PATCHES.uncacheable_reason
-        if len(self.journal) > _FEW_USES and (pending := self._pending_facts()) is not None:
+        if len(self.journal) > FEW_USES and (pending := self._pending_facts()) is not None:
             return Findings(tuple(pending), reason)
         memos = self._code.memos
         randomness = self.draws.close(value) if self.is_cached else ""
