@@ -10,10 +10,17 @@ import importlib
 import os
 import random
 import sys
+from types import BuiltinMethodType, MethodType
 from typing import Any, Final
 
 _MODULES: Final = {"Random": "random", "RandomState": "numpy.random"}
 """The module that owns a global generator, by the generator's class name."""
+
+NATIVE_DRAWS: Final = ("random", "getrandbits")
+"""The native functions of the module `random`, through which all its others draw."""
+
+STAND_INS: Final[dict[str, Any]] = {}
+"""What unpickling gives for each of the `NATIVE_DRAWS` while tasks run on threads; see `python_generator`."""
 
 
 def module_of_generator(value: Any) -> str | None:
@@ -49,6 +56,17 @@ def given_seed(generator: Any) -> int | None:
 def global_generator(module: str) -> Any:
     """Return the global generator of a module in this process."""
     return importlib.import_module(module).random.__self__
+
+
+def is_native_draw(value: Any) -> bool:
+    """Return whether a value is one of the `NATIVE_DRAWS`, or the method that replaces it while draws are routed."""
+    is_method = type(value) is BuiltinMethodType or type(value) is MethodType
+    return is_method and module_of_generator(value.__self__) == "random" and value.__name__ in NATIVE_DRAWS
+
+
+def native_draw(name: str) -> Any:
+    """Unpickle one of the `NATIVE_DRAWS`. Stored runs refer to this function by name."""
+    return STAND_INS.get(name) or getattr(global_generator("random"), name)
 
 
 def jitter(low: float, high: float) -> float:

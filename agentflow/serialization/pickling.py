@@ -28,7 +28,12 @@ from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
 from agentflow.introspection.bytecode import string_literals
 from agentflow.introspection.cells import cell_lines, is_ipythons_open, register_cell
-from agentflow.introspection.global_generators import global_generator, module_of_generator
+from agentflow.introspection.global_generators import (
+    global_generator,
+    is_native_draw,
+    module_of_generator,
+    native_draw,
+)
 from agentflow.introspection.global_names import formula_names, global_names
 from agentflow.introspection.late_annotations import cloud_pickler
 from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_imports, resolved
@@ -187,6 +192,8 @@ def _pickler() -> Any:
         def reducer_override(self, obj: Any) -> Any:
             if module := module_of_generator(obj):
                 return global_generator, (module,)
+            if is_native_draw(obj):
+                return native_draw, (obj.__name__,)
             if weights := reduce_weights(obj):
                 return weights
             if is_pickled_as_position(obj):

@@ -30,12 +30,13 @@ class EarlyDraws:
         self.are_possible = False
         self._module = module
         self._are_running = are_running
-        self._deadline = 0.0
+        self._deadline: float | None = None
+        """It is set by the first wait, which may begin long after the routing."""
         self._has_warned = False
 
     def expect(self) -> None:
         """Note that the routing has just begun."""
-        self._deadline = time.monotonic() + DEADLOCK_SECS
+        self._deadline = None
         self._has_warned = False
         self.are_possible = True
 
@@ -44,11 +45,12 @@ class EarlyDraws:
         with LOCK:
             if self._have_ended():
                 return
+            deadline = self._deadline = self._deadline or time.monotonic() + DEADLOCK_SECS
             pause = threading.Condition(LOCK)
             try:
                 call.time_call(is_waiting=True)
                 while not self._have_ended():
-                    if time.monotonic() >= self._deadline:
+                    if time.monotonic() >= deadline:
                         self._report(call)
                         return
                     pause.wait(_POLL_SECS)

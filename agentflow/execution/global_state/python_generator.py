@@ -9,13 +9,12 @@ Until the first such call only `seed` and `setstate` are hooked, and a draw runs
 from __future__ import annotations
 
 import _random
-import contextlib
 import functools
 import random as _module
 import threading
-from collections.abc import Callable, Iterator
-from types import BuiltinMethodType
-from typing import Any, ClassVar, Final
+from collections.abc import Callable
+from types import BuiltinMethodType, MethodType
+from typing import Any, Final
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.cache.observing.patches import divert, rebind
@@ -29,8 +28,9 @@ from agentflow.execution.global_state.calls import (
     current,
 )
 from agentflow.execution.global_state.early_draws import EarlyDraws
-from agentflow.introspection.global_generators import global_generator
+from agentflow.introspection.global_generators import NATIVE_DRAWS, STAND_INS, global_generator, native_draw
 from agentflow.runtime.watchdog import stack_of, thread_ids, variables_in
+from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 _NATIVE: Final[Any] = _random.Random
 _REAL: Final = global_generator("random")
@@ -45,9 +45,6 @@ _seeded: Final[set[_Seeded]] = set()
 
 _private: Final[set[_Private]] = set()
 """Those that need no turn."""
-
-_need_routing: Final[set[object]] = set()
-"""The reasons for which the global generator has the class `Random` of this module. `LOCK` guards it."""
 
 
 def is_native(value: Any) -> bool:
@@ -205,8 +202,6 @@ class Random(_module.Random, _Routed):  # type: ignore[misc]
 
     __slots__ = ()
 
-    is_seeding_hooked: ClassVar[bool] = False
-
     gauss_next = property(
         lambda _: _variables()["gauss_next"], lambda _, value: _variables().update(gauss_next=value)
     )
@@ -217,7 +212,7 @@ class Random(_module.Random, _Routed):  # type: ignore[misc]
 
 def is_hooked() -> bool:
     """Return whether `follow_python` is in effect."""
-    return Random.is_seeding_hooked
+    return bool(STAND_INS)
 
 
 def follow_python() -> None:
@@ -225,39 +220,23 @@ def follow_python() -> None:
     # A subclass could notice them too, but Python finds an object's methods more slowly once its class has been changed.
     for function in _SETTERS:
         divert(FOR_TASKS, function, _notice_seed)
-    FOR_TASKS.set_attribute(Random, "is_seeding_hooked", True)
-
-
-@contextlib.contextmanager
-def unpickling_with_hooks() -> Iterator[None]:
-    """Make a `random.random` that a block unpickles a routed function. `_route` would find it only in a module."""
-    block = object()
-    try:
-        _start_routing(block)
-        yield
-    finally:
-        _stop_routing(block)
-
-
-def _start_routing(reason: object) -> None:
-    with LOCK:
-        _need_routing.add(reason)
-        if type(_REAL) is not Random:
-            _REAL.__class__ = Random
-            _EARLY_DRAWS.expect()
-
-
-def _stop_routing(reason: object) -> None:
-    with LOCK:
-        _need_routing.discard(reason)
-        if not _need_routing:
-            _REAL.__class__ = _module.Random
+    # An unpickled function has globals of its own, in which `_route` would not find a native draw.
+    FOR_TASKS.undo_later(follow_python, STAND_INS.clear)
+    STAND_INS.update(_HOOKED)
 
 
 class _Hooked(functools.partial[Any]):
-    """Replaces a native function, and equals it, since numba looks functions up by value. A partial adds no frame."""
+    """Replaces a native function, and equals it, since numba looks functions up by value. A partial adds no frame.
+
+    It calls the native function, or the `routed` one while draws are routed.
+    """
 
     native: Any
+    routed: Any
+
+    def lead_to(self, function: Any) -> None:
+        """Make it call one of its two functions."""
+        self.__setstate__((function, (), None, vars(self)))  # type: ignore[attr-defined]
 
     def __eq__(self, other: object) -> bool:
         return other is self or other == self.native
@@ -275,18 +254,35 @@ class _Hooked(functools.partial[Any]):
         return self
 
 
-@functools.cache  # numba's table refers to it weakly, and must outlast the hooks
-def _hooked(native: Any) -> _Hooked:
-    hooked = _Hooked(getattr(_REAL, native.__name__))
-    vars(hooked).update(native=native, __self__=_REAL, __name__=native.__name__)
+def _hook(name: str) -> _Hooked:
+    native = getattr(_NATIVE, name).__get__(_REAL)
+    hooked = _Hooked(native)
+    routed = MethodType(getattr(_Routed, name), _REAL)
+    vars(hooked).update(native=native, routed=routed, __self__=_REAL, __name__=name)
     return hooked
+
+
+_HOOKED: Final = {name: _hook(name) for name in NATIVE_DRAWS}
+"""They outlast the patches, since numba's table refers to them weakly."""
+
+REDUCERS_BY_TYPE[_Hooked] = lambda hooked: (native_draw, (hooked.__name__,))
 
 
 def _route() -> None:
     """Route all draws until the patches are removed, and hook `random.random` and `getrandbits` in all modules."""
-    FOR_TASKS.undo_later(_stop_routing, _stop_routing, _route)
-    _start_routing(_route)
-    functions = (_module.random, _module.getrandbits)
-    pairs = [(each, _hooked(each)) for each in functions if is_native(each)]
-    FOR_TASKS.undo_later(_route, lambda: rebind({id(new): old for old, new in pairs}))
-    rebind({id(old): new for old, new in pairs})
+    natives = [(each, name) for name in NATIVE_DRAWS if is_native(each := getattr(_module, name))]
+    FOR_TASKS.undo_later(_route, _stop_routing, natives)
+    with LOCK:
+        _REAL.__class__ = Random
+        for hooked in _HOOKED.values():
+            hooked.lead_to(hooked.routed)
+        _EARLY_DRAWS.expect()
+    rebind({id(native): _HOOKED[name] for native, name in natives})
+
+
+def _stop_routing(natives: list[tuple[Any, str]]) -> None:
+    rebind({id(_HOOKED[name]): native for native, name in natives})
+    with LOCK:
+        for hooked in _HOOKED.values():
+            hooked.lead_to(hooked.native)
+        _REAL.__class__ = _module.Random

@@ -1,8 +1,11 @@
 """Draws are routed only after a call has seeded, and that moment disturbs no stream."""
 
 import contextlib
+import contextvars
+import functools
 import itertools
 import os
+import pickle
 import queue
 import random
 import sys
@@ -16,9 +19,10 @@ from polling import SOON, until
 import agentflow as af
 from agentflow._util import patching
 from agentflow._util.patching import FOR_TASKS
-from agentflow.execution.global_state import early_draws, numpy_lock
+from agentflow.execution.global_state import early_draws, numpy_lock, python_generator
 from agentflow.execution.global_state.calls import LOCK
 from agentflow.runtime.watchdog import stack_of, thread_ids
+from agentflow.serialization import pickling
 
 GENERATORS = {
     "python": (random.seed, lambda: random.gauss(), lambda seed: random.Random(seed).gauss),
@@ -226,6 +230,47 @@ def test_a_seed_beside_a_draw_that_does_not_end_is_reported_and_not_cached(tmp_p
             cluster.submit(lambda: (random.seed(1), random.random())).result(timeout=SOON)
         items.resume.set()
     until(lambda: "may not be reproducible" in caplog.text)
+
+
+def test_the_wait_of_a_first_seed_counts_from_that_seed_and_not_from_the_routing(cluster, monkeypatch):
+    items = HeldItems()
+    with ThreadPoolExecutor(1) as pool, running_task(cluster):
+        early = pool.submit(random.choices, items)
+        items.is_used.wait(SOON)
+        with monkeypatch.context() as patcher:
+            patcher.setattr(early_draws, "DEADLOCK_SECS", 0)
+            cluster.submit(lambda: None, task_seed=1).wait(SOON)  # it routes, and need not wait
+        numbers = overlap(cluster, random.seed, random.gauss, early, items.resume)
+    assert numbers == take(random.Random(1).gauss, 4)
+    assert not python_generator._EARLY_DRAWS._has_warned
+
+
+@pytest.mark.parametrize("name", ["random", "getrandbits"])
+def test_a_native_draw_that_was_unpickled_before_the_first_seed_is_routed_after_it(cluster, name):
+    def seeded():
+        random.seed(1)
+        contextvars.Context().run(draw)  # as another task would
+        return random.random()
+
+    with running_task(cluster):
+        # A home's worker and executor="auto" get a function's globals in this way.
+        copy = pickle.loads(pickling.dumps(getattr(random, name)))
+        draw = functools.partial(copy, 8) if name == "getrandbits" else copy
+        assert not our_functions_in(draw)
+        assert cluster.submit(seeded).result(timeout=SOON) == random.Random(1).random()
+        assert pickle.loads(pickling.dumps(getattr(random, name))) is copy
+
+
+def test_a_draw_before_a_seed_is_not_cached_although_the_call_leaves_the_state_as_it_was(tmp_path):
+    def seed_late():
+        return np.random.rand(), np.random.seed(1), np.random.set_state(state)
+
+    state = np.random.get_state()
+    with (
+        af.Cluster(masters=1, workers=1, cache=tmp_path) as cluster,
+        pytest.warns(UserWarning, match="unseeded random numbers"),
+    ):
+        cluster.submit(seed_late).result(timeout=SOON)
 
 
 def test_a_cancelled_call_stops_waiting_for_a_draw(cluster):

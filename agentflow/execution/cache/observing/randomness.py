@@ -51,6 +51,7 @@ class Draws:
         self.torch = TorchDraws(is_trusted=not checks_torch)
         self._before: dict[str, object] = {}
         self._seeded: set[str] = set()
+        self._has_drawn_before_seed = False
         if uses_random:
             self.suspect(PYTHON)
         _undecided.add(self)
@@ -70,6 +71,7 @@ class Draws:
             self.unseeded = "a global generator of NumPy that other tasks may seed too"
         # With `random`, the change so far may be that of another task which seeds it too.
         if generator == NUMPY and self._has_advanced(NUMPY):
+            self._has_drawn_before_seed = True  # the seed may bring the state back to what it was
             return
         self._seeded.add(generator)
         self._before.pop(generator, None)
@@ -79,6 +81,8 @@ class Draws:
         """Return the reason if the call's result is random, or ""."""
         _undecided.discard(self)
         advanced = next(filter(self._has_advanced, (PYTHON, NUMPY)), "") if self._before else ""
+        if self._has_drawn_before_seed:
+            advanced = NUMPY
         if self.unseeded or advanced:
             source = self.unseeded or f"the global generator of {advanced}"
             option = "" if self.unseeded else " submit it with task_seed=1,"
