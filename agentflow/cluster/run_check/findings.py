@@ -86,7 +86,7 @@ _UNRECORDED: Final = (
 )
 _UNOBSERVED: Final = (
     "Its files were not recorded because of cache=False, so the check cannot tell whether one has changed since the call. "
-    "If nothing that it reads has changed, the run's result is wrong."
+    "If none has, the run's result is wrong. To find out, submit the work without cache=False, and check that run."
 )
 _OWN_STATE: Final = 'Create that object inside the function, or keep the order of a loop with executor="threads" and max_running=1.'
 _SEED: Final = (
