@@ -9,7 +9,9 @@ import random
 import shutil
 import sys
 import threading
+import weakref
 from pathlib import Path
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -28,7 +30,7 @@ NAMES = (
     *FILES,
     *("missing.txt", "new.txt", "sub/new.txt", "gone/x.txt", "sub", "sub/", ".", "", "a.txt/", "a.txt/."),
     *("./a.txt", "sub//c.txt", "sub/../a.txt", "../home/b.txt", "link.txt", "broken.txt", "deep/../c.txt"),
-    *("/dev/null", os.__file__),
+    *("/dev/null", os.__file__, "https://example.org/a.txt"),
 )
 
 
@@ -53,6 +55,7 @@ LOOKS = (
     lambda path: np.lib.npyio.DataSource().exists(str(path)),  # a library that may go on to open it
 )
 OTHERS = (
+    lambda path: Path(path).read_text(encoding="unknown"),
     *(write, write, functools.partial(write, mode="a"), functools.partial(write, mode="r+")),
     *(
         lambda path: os.remove(path),
@@ -109,7 +112,7 @@ def take_steps(steps):
     for function, path in steps:
         try:
             answers.append(function(path))
-        except OSError as error:
+        except (OSError, LookupError) as error:
             answers.append(type(error))
     return answers
 
@@ -234,6 +237,30 @@ def test_the_threads_of_a_call_lose_no_use_while_others_replay_the_journal(tmp_p
         sys.setswitchinterval(interval)
     for aspect in (Aspect.EXISTENCE, Aspect.OUTPUT):
         assert {os.fsdecode(fact.path) for fact in findings.facts if fact.aspect is aspect} == set(paths)
+
+
+def test_a_call_that_mocks_the_clock_can_open_a_file(tmp_path):
+    def read_at_noon(path):
+        with mock.patch("time.time"):
+            return read(path)
+
+    (path := tmp_path / "a.txt").write_text("old")
+    text, findings = observed(read_at_noon, path)
+    assert (text, "could not be observed" in findings.uncacheable_reason) == ("old", True)
+
+
+def test_the_stamp_of_a_declared_file_does_not_count(tmp_path):
+    (path := tmp_path / "a.txt").write_text("old")
+    _, findings = observed(lambda file: Path(file).read_text(), af.File(path))
+    assert not findings.facts
+
+
+def test_a_call_can_free_the_items_of_its_argument():
+    def pop(items):
+        reference = weakref.ref(items.pop())
+        return reference() is None
+
+    assert observed(pop, [set()])[0]
 
 
 def test_a_thread_that_outlives_its_call_adds_nothing(tmp_path):

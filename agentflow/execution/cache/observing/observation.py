@@ -9,7 +9,7 @@ import functools
 import os
 import time
 from collections.abc import Mapping, Sequence
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -228,7 +228,9 @@ class Observation:
         code = self._code = batch.prepare(hints, self.is_cached)
         reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
         self.uncacheable_reason = reason or code.uncacheable_reason
-        self._arguments = leaves((*call.args, *call.keywords.values()))
+        arguments = leaves((*call.args, *call.keywords.values()))
+        # The others are not kept, since the call may free the items of a list.
+        self._arguments = [each for each in arguments if isinstance(each, (str, PurePath))]
         unhooked = code.unhooked
         if hints and not self.is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
@@ -241,9 +243,9 @@ class Observation:
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
         is_native = code.is_opaque or is_opaque(function_in(call.func))
-        if code.mentions_files or code.names or may_hold_path(self._arguments):
+        if code.mentions_files or code.names or may_hold_path(arguments):
             try:
-                self._begin(is_native)
+                self._begin(arguments, is_native)
             except Exception as error:
                 self.uncacheable_reason = _unobserved(error)
         checks_each_call = code.may_read_clock or code.unhooked or code.reading_memos or PATCHES.may_vanish
@@ -325,9 +327,8 @@ class Observation:
             if self._own_batch is not None:
                 self._own_batch.close()
 
-    def _begin(self, is_native: bool) -> None:
+    def _begin(self, arguments: list[Any], is_native: bool) -> None:
         """Find the files that the arguments declare, and watch folders if native code may open others."""
-        arguments = self._arguments
         for argument in arguments:
             if type(argument) is File:
                 self._declared |= {os.path.abspath(argument)}
@@ -366,7 +367,7 @@ class Observation:
 
     def _pending_facts(self) -> PendingFacts | None:
         """Return the call's facts if its journal is all that matters."""
-        if self._files is not None or self.is_cached or self._code.memos:
+        if self._files is not None or self.is_cached or self._code.memos or self._declared:
             return None
         return pending_facts(self.journal, (*self._arguments, *self._code.names))
 

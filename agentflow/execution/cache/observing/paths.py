@@ -12,7 +12,7 @@ from urllib.parse import unquote
 
 from agentflow.errors.user_code import installation_folders
 
-MAX_PATH: Final = 4096
+_MAX_PATH: Final = 4096
 """A longer text is not taken for a path."""
 
 _IS_POSIX: Final = os.name == "posix"
@@ -33,10 +33,10 @@ def local_path(source: Any) -> str:
     """
     path: str = source
     if type(source) is not str:
-        if not isinstance(source, _PATH_TYPES) or len(source := os.fspath(source)) > MAX_PATH:
+        if not isinstance(source, _PATH_TYPES) or len(source := os.fspath(source)) > _MAX_PATH:
             return ""
         path = source if type(source) is str else str(os.fsdecode(source))
-    if len(path) > MAX_PATH or "\0" in path:
+    if len(path) > _MAX_PATH or "\0" in path:
         return ""
     if ":" in path:
         if url := _FILE_URL.match(path):
@@ -52,7 +52,15 @@ def folder_for(name: str) -> bytes:
     return b"" if is_absolute else os.getcwdb()  # unlike `os.getcwd`, it has no hook
 
 
-def climbs(name: str) -> bool:
+def is_plain(name: str) -> bool:
+    """Return whether a text is a local path whose `data_path` is the same file, and can be worked out later."""
+    # "a.csv/" is not found, unlike "a.csv".
+    if len(name) > _MAX_PATH or name[-1:] in "/." or "://" in name:
+        return False
+    return ".." not in name or not _climbs(name)
+
+
+def _climbs(name: str) -> bool:
     """Return whether ".." may follow a symbolic link in a path, and so not lead back. The working directory has no links."""
     return ".." in name.lstrip("./")
 
@@ -60,7 +68,7 @@ def climbs(name: str) -> bool:
 def data_path(name: str, folder: bytes) -> str:
     """Return a path in its absolute and normal form, given its `folder_for`; or "" unless it `is_data`."""
     path = os.path.join(os.fsdecode(folder), name) if folder else name
-    if climbs(name):
+    if _climbs(name):
         path = os.path.realpath(path)
     else:
         path = os.path.normpath(path) if _IS_POSIX else os.path.abspath(path)

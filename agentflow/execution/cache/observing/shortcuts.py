@@ -7,6 +7,7 @@ hook, and otherwise gives the same facts as that would.
 from __future__ import annotations
 
 import os
+from os import fstat
 from pathlib import PurePath
 from stat import S_ISLNK, S_ISREG
 from time import perf_counter
@@ -18,10 +19,13 @@ from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.journal import MAX_ENTRIES
 from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import Hook
-from agentflow.execution.cache.observing.paths import MAX_PATH, climbs, folder_for
+from agentflow.execution.cache.observing.paths import folder_for, is_plain
 from agentflow.execution.cache.observing.uses import READ, WRITE, Use, use_of_stat
 
-_USE_OF_MODE: Final = {"r": READ, "rb": READ, "rt": READ, "w": WRITE, "wb": WRITE, "wt": WRITE}
+_USE_OF_MODE: Final = dict.fromkeys(("w", "wb", "wt"), WRITE)
+if os.name == "posix":  # on Windows, `fstat` and `stat` give different times for `st_ctime`
+    _USE_OF_MODE.update(dict.fromkeys(("r", "rb", "rt"), READ))
+
 _PATH_OBJECTS: Final = (PurePath, os.DirEntry)
 
 
@@ -41,7 +45,7 @@ def call_open(
         except FileNotFoundError:
             observer.journal.setdefault(key, None)
             raise
-        except OSError:  # the path may exist
+        except Exception:  # the path may exist, as when its encoding is unknown
             observer.notice(hook, args, kwargs)
             raise
         if use is WRITE:
@@ -58,10 +62,10 @@ def call_open(
 def _trusted_status(file: Any) -> os.stat_result | None:
     """Return the status of an open file, or None if the hook must examine the file before it is opened again."""
     try:
-        status = os.fstat(file.fileno())
-    except OSError:
+        status = fstat(file.fileno())
+        can_change_unseen = secs_to_settle(status.st_mtime_ns, status.st_ctime_ns) and S_ISREG(status.st_mode)
+    except Exception:  # the hook meets it again, and keeps the result from being used
         return None
-    can_change_unseen = secs_to_settle(status.st_mtime_ns, status.st_ctime_ns) and S_ISREG(status.st_mode)
     return None if can_change_unseen else status
 
 
@@ -91,13 +95,7 @@ def _key_of(observer: Observer, use: Use | None, args: tuple[Any, ...]) -> tuple
         name = args[0]
         if type(name) is not str and isinstance(name, _PATH_OBJECTS):
             name = os.fspath(name)
-        # Normalizing it later must give the same file. "a.csv/" is not found, unlike "a.csv".
-        if (
-            type(name) is not str
-            or len(name) > MAX_PATH
-            or name[-1:] in "/."
-            or (".." in name and climbs(name))
-        ):
+        if type(name) is not str or not is_plain(name):
             return None
         stack = caller(3)  # this function, the shortcut and the proxy
         use = use or use_of_stat(stack)
