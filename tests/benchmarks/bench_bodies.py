@@ -3,8 +3,8 @@
     python tests/benchmarks/bench_bodies.py [--only gauss,files,whole_map,concurrent_draws] [--rounds 5] [--write]
 
 It needs the `bench` extra. One call runs at a time, and times its body with its thread's CPU clock, so neither scheduling nor
-other programs count. A ratio is the median over alternating rounds. A round opens its own clusters and closes them, so the loop
-runs without any patch. "own cell" is the program's loop while an unrelated task waits.
+other programs count. A ratio compares the least times of alternating rounds. A round opens its own clusters and closes them, so
+the loop runs without any patch. "own cell" is the program's loop while an unrelated task waits.
 
 Two jobs measure whole maps. `whole_map` compares the CPU time of a map over small files with that of a loop plus a map that
 reads none, so work that happens outside the body counts too. `concurrent_draws` compares elapsed time with a thread pool's.
@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import statistics
 import tempfile
 import threading
 import time
@@ -24,7 +23,7 @@ import warnings
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 import body_jobs as jobs
 from figures_page import write_rows
@@ -41,6 +40,14 @@ Body = Callable[[str], object]
 Map = Callable[[Callable[[Any], Any], Sequence[Any]], list[Any]]
 Ratios = dict[str, float]
 """By column. A job leaves out the columns that do not apply to it."""
+
+
+class Times(NamedTuple):
+    secs: float
+    baseline_secs: float
+
+
+Round = dict[str, Times]
 
 _task_has_started = threading.Event()
 _cell_has_ended = threading.Event()
@@ -91,46 +98,45 @@ def unrelated_task() -> Iterator[None]:
         run.result(progress=False)
 
 
-def body_round(body: Body, folder: str, processes: af.Cluster) -> Ratios:
+def body_round(body: Body, folder: str, processes: af.Cluster) -> Round:
     call = partial(body_secs, body, folder)
 
     def in_loop() -> float:
         return min(map(call, CALLS))
 
-    before = in_loop()
+    loop_secs = in_loop()
     secs = {column: min(on_threads(call, CALLS)) for column, on_threads in maps_on_threads(max_running=1)}
     secs["processes"] = min(map_on(processes, max_running=1)(call, CALLS))
     with unrelated_task():
         secs["own cell"] = in_loop()
-    loop_secs = statistics.mean([before, in_loop()])  # the machine's speed drifts within a round
-    return {column: each / loop_secs for column, each in secs.items()}
+    return {column: Times(each, loop_secs) for column, each in secs.items()}
 
 
-def whole_map_round(folder: str) -> Ratios:
+def whole_map_round(folder: str) -> Round:
     paths = [f"{folder}/many/{number}.json" for number in range(jobs.RECORDS)]
     loop_secs = secs_of(lambda: list(map(jobs.read_record, paths)), time.process_time)
-    ratios = {}
+    times = {}
     for column, on_threads in maps_on_threads():
         secs = []
         for fn in (jobs.record_of, jobs.read_record):
             on_threads(fn, [f"{folder}/records/0.json"])  # it starts a thread and applies the patches
             secs.append(secs_of(partial(on_threads, fn, paths), time.process_time))
         without_files, with_files = secs
-        ratios[column] = with_files / (loop_secs + without_files)
-    return ratios
+        times[column] = Times(with_files, loop_secs + without_files)
+    return times
 
 
-def concurrent_draws_round(folder: str) -> Ratios:
+def concurrent_draws_round(folder: str) -> Round:
     call, calls = partial(body_secs, jobs.numpy_scalars, folder), range(40)
     with ThreadPoolExecutor() as pool:
         pool_secs = secs_of(lambda: list(pool.map(call, calls)), time.perf_counter)
     return {
-        column: secs_of(partial(on_threads, call, calls), time.perf_counter) / pool_secs
+        column: Times(secs_of(partial(on_threads, call, calls), time.perf_counter), pool_secs)
         for column, on_threads in maps_on_threads()
     }
 
 
-def all_rounds(folder: str, processes: af.Cluster) -> dict[str, dict[str, Callable[[], Ratios]]]:
+def all_rounds(folder: str, processes: af.Cluster) -> dict[str, dict[str, Callable[[], Round]]]:
     """Return what measures one round of each job, by the row of the page and the key of the job."""
     return {
         **{
@@ -144,8 +150,16 @@ def all_rounds(folder: str, processes: af.Cluster) -> dict[str, dict[str, Callab
     }
 
 
-def combined(rows: list[Ratios], combine: Callable[[list[float]], float]) -> Ratios:
-    return {column: combine([row[column] for row in rows]) for column in rows[0]}
+def ratios_of(rounds: list[Round]) -> Ratios:
+    """Compare the least times, since whatever else runs on the machine can only add to a time."""
+    return {
+        column: min(each[column].secs for each in rounds) / min(each[column].baseline_secs for each in rounds)
+        for column in rounds[0]
+    }
+
+
+def highest(rows: list[Ratios]) -> Ratios:
+    return {column: max(row[column] for row in rows) for column in rows[0]}
 
 
 def cells_of(ratios: Ratios) -> list[str]:
@@ -178,10 +192,10 @@ def main() -> None:
         for words, group in groups.items():
             rows = []
             for key in filter(chosen.__contains__, group):
-                rows.append(combined([group[key]() for _ in range(options.rounds)], statistics.median))
+                rows.append(ratios_of([group[key]() for _ in range(options.rounds)]))
                 print_row(key, cells_of(rows[-1]))
             if options.write and len(rows) == len(group):
-                write_rows(HEADER, [[words, *cells_of(combined(rows, max))]])
+                write_rows(HEADER, [[words, *cells_of(highest(rows))]])
 
 
 if __name__ == "__main__":
