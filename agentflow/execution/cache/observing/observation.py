@@ -181,7 +181,7 @@ class Observation:
     journal : Journal
         The latest uses of files, which `files` has yet to take over.
     secs : float
-        Most of the CPU time that observing has taken.
+        Most of the CPU time that observing has taken, unless the call `is_cached`.
     """
 
     # Most calls leave these as they are.
@@ -281,7 +281,7 @@ class Observation:
         """Run a hook, without observing the hook itself."""
         if not self.is_open:  # its findings are being made, or a thread has outlived the call
             return None
-        began = THREAD_TIME()
+        began = None if self.is_cached else THREAD_TIME()
         token = listener.set(None)
         try:
             return hook(self, *args, **kwargs)
@@ -290,7 +290,8 @@ class Observation:
             return None
         finally:
             listener.reset(token)
-            self.secs += THREAD_TIME() - began
+            if began is not None:
+                self.secs += THREAD_TIME() - began
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
