@@ -230,7 +230,7 @@ class Observation:
         self.uncacheable_reason = reason or code.uncacheable_reason
         arguments = leaves((*call.args, *call.keywords.values()))
         # The others are not kept, since the call may free the items of a list.
-        self._arguments = [each for each in arguments if isinstance(each, (str, PurePath))]
+        self._arguments = [each for each in arguments if issubclass(type(each), (str, PurePath))]
         unhooked = code.unhooked
         if hints and not self.is_cached and (unhooked or any(map(bypasses_hook, call.args))):
             unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
@@ -310,6 +310,8 @@ class Observation:
         """Stop observing, and return the findings, given the call's result."""
         self.is_open = False
         try:
+            if self.is_cached:
+                return self._conclude(value)
             # Reading the CPU clock would take longer than ending such a call.
             if len(self.journal) <= FEW_USES and (pending := self._pending_facts()) is not None:
                 return Findings(pending, self.uncacheable_reason or PATCHES.uncacheable_reason)
