@@ -6,7 +6,7 @@ with `Findings`: facts about files, which are stored in the entry and checked at
 - `hints` reads the code beforehand, to find what needs watching. `introspection.clock` finds the code that asks for the date.
 - `hooks` lists the functions of Python and of libraries by which a call uses files, and what each means. `cache_hooks` has
   those that only a cache needs. All of them work on an `observer`.
-- `shortcuts` observes `open` and `os.stat` with an entry in the call's `journal`, which is worked out later; see `uses`.
+- `shortcuts` notes the commonest `uses` of files with an entry in the call's `journal`, which is worked out later.
 - `patches` puts the hooks in place while a call or a cache needs them. `held_readers` hooks the references that a call holds.
 - `callers` tells from the stack on whose behalf a file is used. `file_log` collects one call's uses, and `paths`
   normalizes their names.
