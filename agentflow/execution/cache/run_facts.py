@@ -186,7 +186,7 @@ def keep_findings(objects: ObjectStore, attempt: AttemptId, findings: Findings |
     """Store the findings of an attempt, if they limit the use of its value."""
     if findings is None:
         return
-    facts = tuple(findings.facts)  # they may be pending, which takes three times the memory
+    facts = tuple(findings.facts)  # they may be pending, which takes over twice the memory
     if facts or findings.uncacheable_reason:
         stored = StoredValue(msgspec.structs.replace(findings, facts=facts))
         objects.put(("facts", attempt), stored, FACT_BYTES * (1 + len(facts)))

@@ -204,7 +204,7 @@ def files_of(source: str) -> tuple[str, list[str]]:
 
 def _matches(pattern: str) -> list[str]:
     folder, last = os.path.split(pattern)
-    # The usual pattern is matched against one listing, which takes a third as long as `glob`.
+    # The usual pattern is matched against one listing, which is faster than `glob`.
     if glob.has_magic(last) and last != "**" and not glob.has_magic(folder):
         try:
             names = os.listdir(folder or os.curdir)

@@ -27,7 +27,7 @@ A key has the use, the path and its `folder_for`. The threads of a call add to i
 """
 
 MAX_ENTRIES: Final = 10_000
-"""A longer journal is replayed during the call, since a status takes three times the memory of a fact."""
+"""A longer journal is replayed during the call, since an entry takes over twice the memory of a fact."""
 
 
 def replay(journal: Journal, files: FileLog) -> None:
