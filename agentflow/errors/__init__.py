@@ -21,6 +21,7 @@
 When the outcome is not certain, an operation raises `Unknown`. Retrying it with the same key is safe.
 
 `tracebacks` builds tracebacks that show only the user's frames, and `user_code` decides which frames those are.
+`http_replies` reads the status and the `Retry-After` header in the error of an HTTP library.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ import math
 from numbers import Real
 from typing import Any, Final
 
+from agentflow.errors.http_replies import retry_after_secs
 from agentflow.errors.tracebacks import for_ipython
 
 DISTRIBUTION: Final = "agentflow-cluster"
@@ -270,8 +272,9 @@ class NotYet(AgentflowError):
     ----------
     message : str
         What the task is waiting for. It is shown by `run.explain(task)`.
-    wait_secs : float
-        Seconds until the next call.
+    wait_secs : float, str or None
+        Seconds until the next call, 10 by default. A string is the value of a `Retry-After` header: seconds or a date,
+        which count as an hour at most. Only this task waits.
 
     Examples
     --------
@@ -283,13 +286,17 @@ class NotYet(AgentflowError):
 
     wait_secs: float = 10.0
 
-    def __init__(self, message: str = "", wait_secs: float = 10.0, **facts: Any) -> None:
+    def __init__(self, message: str = "", wait_secs: float | str | None = None, **facts: Any) -> None:
         super().__init__(message, **facts)
-        if not isinstance(wait_secs, Real) or not 0 < wait_secs < math.inf:
+        if wait_secs is None:  # also for a response without the header
+            return
+        secs = retry_after_secs(wait_secs) if isinstance(wait_secs, str) else wait_secs
+        if not isinstance(secs, Real) or not 0 <= secs < math.inf:
             raise InvalidConfig(
-                f"wait_secs must be seconds, more than 0, not {wait_secs!r}", field="wait_secs"
+                f"wait_secs must be seconds, 0 or more, or the value of a Retry-After header, not {wait_secs!r}",
+                field="wait_secs",
             )
-        self.wait_secs = float(wait_secs)
+        self.wait_secs = float(secs)
 
 
 class CommandFailed(AgentflowError):

@@ -23,6 +23,7 @@ from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorTyp
 from typing import Any, Final, NamedTuple
 
 from agentflow.errors import AgentflowError, RemoteError, TaskFailed
+from agentflow.errors.http_replies import keep_reply
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
 from agentflow.introspection.reach import walk
 from agentflow.serialization.pickling import dumps, is_picklable, unpack, with_exception_reducer
@@ -58,6 +59,7 @@ class _Sent(NamedTuple):
 
 def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes:
     """Serialize an exception with its chain and the locations in its traceback."""
+    keep_reply(error)
     chain = list(islice(chain_of(error), MAX_CHAINED))
     at = {id(each): i for i, each in enumerate(chain)}
     with with_exception_reducer(None):  # `reduce_stored` would call this function again

@@ -20,6 +20,7 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.core.control.commands import ErrorReport
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import AgentflowError
+from agentflow.errors.http_replies import reply_of
 from agentflow.errors.tracebacks import (
     Place,
     Scope,
@@ -48,7 +49,9 @@ def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
     except Exception as own:
         text = f"(its traceback could not be formatted: {type(own).__name__}: {own})"
     name = sendable(type(error).__qualname__)
-    return ErrorReport(name, sendable(shorten(message_of(error))), sendable(shorten(text)), retry)
+    message = sendable(shorten(message_of(error)))
+    reply = reply_of(error)
+    return ErrorReport(name, message, sendable(shorten(text)), retry, reply.status, reply.retry_after_secs)
 
 
 def report_chars(error: BaseException) -> int:

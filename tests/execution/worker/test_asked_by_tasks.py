@@ -83,7 +83,7 @@ def test_reading_a_skipped_result_inside_a_task_fails_that_task(sim):
     assert second.counts["FAILED"] == 1
 
 
-@pytest.mark.parametrize("wait_secs", [0, -1, float("nan"), "60"])
+@pytest.mark.parametrize("wait_secs", [-1, float("nan"), "-1", "soon"])
 def test_a_pause_that_is_none_is_refused(wait_secs):
     with pytest.raises(af.InvalidConfig, match="wait_secs must be seconds"):
         af.NotYet("too early", wait_secs=wait_secs)

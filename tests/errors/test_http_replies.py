@@ -1,0 +1,139 @@
+"""The status and `Retry-After` in the errors of HTTP libraries, here and after they have left their process."""
+
+import asyncio
+import threading
+import time
+import urllib.request
+from email.utils import formatdate
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from types import SimpleNamespace
+
+import pytest
+
+import agentflow as af
+from agentflow.errors import CommandFailed
+from agentflow.errors.http_replies import MAX_RETRY_AFTER_SECS, NO_REPLY, reply_of, retry_after_secs
+from agentflow.execution.worker.failures import report_of
+from agentflow.serialization.exceptions import pack_exception, unpack_exception
+
+SENT_AT = "Sun, 06 Nov 1994 08:49:30 GMT"
+
+
+class Refusing(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.send_response_only(429)
+        self.send_header("Date", SENT_AT)
+        self.send_header("retry-after", "Sun, 06 Nov 1994 08:49:37 GMT")
+        self.send_header("Content-Length", "0")
+        self.end_headers()
+
+
+@pytest.fixture
+def url():
+    with HTTPServer(("127.0.0.1", 0), Refusing) as server:
+        server.timeout = 10
+        thread = threading.Thread(target=server.handle_request)
+        thread.start()
+        yield f"http://127.0.0.1:{server.server_port}/"
+        thread.join()
+
+
+def with_urllib(url):
+    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url)
+
+
+def with_requests(url):
+    import requests
+
+    with requests.Session() as session:
+        session.trust_env = False
+        session.get(url).raise_for_status()
+
+
+def with_httpx(url):
+    import httpx
+
+    httpx.get(url, trust_env=False).raise_for_status()
+
+
+def with_aiohttp(url):
+    import aiohttp
+
+    async def get():
+        async with aiohttp.ClientSession() as session, session.get(url) as response:
+            response.raise_for_status()
+
+    asyncio.run(get())
+
+
+@pytest.mark.parametrize(
+    "get",
+    [
+        with_urllib,
+        *(pytest.param(each, marks=pytest.mark.slow) for each in (with_requests, with_httpx, with_aiohttp)),
+    ],
+)
+def test_the_reply_is_reported_also_as_a_cause_and_from_another_process(get, url):
+    with pytest.raises(Exception, match="429") as caught:
+        get(url)
+    wrapped = RuntimeError("gave up")
+    wrapped.__cause__ = caught.value
+    for error in (wrapped, caught.value):
+        for report in (report_of(error), report_of(unpack_exception(pack_exception(error)))):
+            assert (report.http_status, report.retry_after_secs) == (429, 7.0)
+
+
+@pytest.mark.parametrize(
+    ("value", "secs"),
+    [
+        (" 3 ", 3),
+        ("0", 0),
+        ("1.5", 1.5),
+        ("9" * 5000, MAX_RETRY_AFTER_SECS),
+        ("Sun, 06 Nov 1994 08:49:37 GMT", 7),
+        ("Sunday, 06-Nov-94 08:49:37 GMT", 7),
+        ("Sun Nov  6 08:49:37 1994", 7),
+        ("Sat, 05 Nov 1994 08:49:37 GMT", 0),
+        ("Fri, 31 Dec 9999 23:59:59 GMT", MAX_RETRY_AFTER_SECS),
+        *(
+            (bad, None)
+            for bad in ("", " ", "-1", "nan", "inf", "1e9", "²", "soon", "6 Nov 99999 08:49:37 GMT")
+        ),
+    ],
+    ids=lambda value: str(value)[:30],
+)
+def test_both_forms_of_the_header_are_read_up_to_the_cap(value, secs):
+    assert retry_after_secs(value, SENT_AT) == secs
+
+
+@pytest.mark.parametrize("sent_at", ["", "yesterday"])
+def test_without_the_date_of_the_response_the_own_clock_counts(sent_at):
+    assert 50 < retry_after_secs(formatdate(time.time() + 60, usegmt=True), sent_at) <= 60
+
+
+def test_other_errors_have_no_reply():
+    class Broken(Exception):
+        response = property(lambda self: 1 / 0)
+        headers = 5
+
+    own_cause = ValueError()
+    own_cause.__cause__ = own_cause
+    for error in (KeyError("a"), CommandFailed("make failed", status=127), Broken(), own_cause):
+        assert reply_of(error) == NO_REPLY
+
+
+def test_a_status_needs_no_header():
+    error = OSError()
+    error.response = SimpleNamespace(status_code=401, headers={})
+    assert reply_of(error) == (401, None)
+
+
+@pytest.mark.parametrize(
+    ("value", "secs"), [("3", 3), ("0", 0), (0, 0), (SENT_AT, 0), (None, 10), (7200, 7200)]
+)
+def test_not_yet_accepts_the_value_of_the_header(value, secs):
+    assert af.NotYet(wait_secs=value).wait_secs == secs
+
+
+def test_the_first_argument_of_not_yet_is_its_message():
+    assert (str(af.NotYet("2024")), af.NotYet("2024").wait_secs) == ("2024", 10)
