@@ -35,7 +35,7 @@ Older releases would derive different task placements from a log of format 2, ca
 in format 3, and would ignore the rate limits and shared slots in format 4 and the scheduler's rules in format 5.
 From a log of format 6 they would rerun other tasks, and they lack the commands and the worker groups' rules of format 7.
 From a log of format 8 they would derive other batches, and from one of format 9 other reservations.
-From a log of format 10 they would derive other delays of locks and other batches of lost tasks.
+From a log of format 10 they would derive other delays of locks and other batches of lost tasks, and pause no function.
 """
 
 # Not WITHOUT ROWID, as it is in older files. There SQLite reads a whole row to compare its key, so saving a vote reads

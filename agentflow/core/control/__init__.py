@@ -46,7 +46,7 @@ The words of the queue:
 Read the queue's modules in this sequence: `lanes`, `heads`, `ready_queue`, `turns`, `assigning`. Three more make it fast:
 `queue_index` and `listings` search many lanes, and `contenders` leaves out the tasks that cannot fit.
 
-The package `limits` holds back tasks for locks, `max_running=` and `rate_limit=`.
+The package `limits` holds back tasks for locks, `max_running=`, `rate_limit=` and a service's `Retry-After`.
 
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),
 `attempts` (the running ones), `priorities` (changing them during a run), `graph` (dependents and ranks),

@@ -42,18 +42,20 @@ def assign_tasks(tables: Tables) -> None:
             handover.fill_places(tables, vacant, workers, partial(admitted, tables))
         Round(tables, workers).assign(admitted(tables, classes))
     # Tasks with other demands, and a suspect, may be waiting for a slot to become free.
-    if len(classes) == 1 and _needs_only_a_slot(classes[0]) and tables.probe is None:
+    is_uniform = len(classes) == 1 and _needs_only_a_slot(classes[0]) and tables.probe is None
+    if is_uniform and classes[0].function not in tables.pauses.of:
         Round(tables, []).assign_next_batches(classes[0])
 
 
 def admitted(tables: Tables, demands: list[Demand]) -> list[Demand]:
-    """Return the demands or demand classes that no held lock, rate limit or cap keeps waiting."""
+    """Return the demands or demand classes that no held lock, rate limit, cap or pause keeps waiting."""
     return [
         demand
         for demand in demands
         if (not demand.locks or demand.locks is ANY_LOCKS or tables.gate.is_open(demand.locks, tables.at))
         and (demand.rate is None or tables.rates.is_open(demand.rate))
         and (demand.cap is None or tables.caps.is_open(demand.cap))
+        and (not demand.function or tables.pauses.is_open(demand.function))
     ]
 
 
@@ -165,7 +167,9 @@ class Round:
                 eligible = [peer for peer in eligible if peer.takes_tasks]
             slots = sum(peer.parallelism for peer in eligible)
             until = tables.queue.overtaken_after(choice.head, worker)
-            batch = BatchPlan(ticket, lane, slots=slots, now=tables.at, overtaken_after=until).choose()
+            batch = BatchPlan(
+                ticket, lane, slots=slots, now=tables.at, overtaken_after=until, paused=tables.pauses.of
+            ).choose()
         if len(batch) > 1 or behind:
             tables.assign_batch(ticket, batch, lane, worker, behind)
         else:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Container
 
 import msgspec
 
@@ -16,7 +17,10 @@ ANY_AMOUNT = math.ulp(0.0)
 
 
 class Demand(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=True):
-    """The `TaskOptions` that decide where and when a task can start, and the nesting `level` of its run."""
+    """The `TaskOptions` that decide where and when a task can start, and the nesting `level` of its run.
+
+    `function` is set only if that has lanes of its own; see `limits.pauses`.
+    """
 
     group: str | None
     resources: tuple[tuple[str, float], ...]
@@ -26,10 +30,11 @@ class Demand(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=
     rate: Rate | None
     share: Share | None
     cap: Cap | None
+    function: str = ""
 
 
-def demand_of(options: TaskOptions, level: int = 0) -> Demand:
-    """Return the demand of a task with these options."""
+def demand_of(options: TaskOptions, level: int = 0, separated: Container[str] = ()) -> Demand:
+    """Return the demand of a task with these options. To find its lane, use `ReadyQueue.demand_of`."""
     return Demand(
         options.group,
         options.resources,
@@ -39,6 +44,7 @@ def demand_of(options: TaskOptions, level: int = 0) -> Demand:
         options.rate,
         options.share,
         options.cap,
+        options.function if options.function in separated else "",
     )
 
 

@@ -264,6 +264,26 @@ class Lane(msgspec.Struct):
                 number = ticket.number + tasks[0] - first_task
                 yield Ticket(ticket.at, number, run, tasks[0], ticket.rank, len(tasks))
 
+    def withdraw_function(self, function: str) -> list[Ticket]:
+        """Remove the tickets of the tasks with this `TaskOptions.function`, and return them with their tasks."""
+        pooled = {run: iter(sorted(pool)) for run, pool in self.pools.items()}
+        withdrawn: list[Ticket] = []
+        kept: deque[Ticket] = deque()
+        self.pools = {}
+        for ticket in self.tickets:
+            run = ticket.run
+            task = next(pooled[run.id])[1] if ticket.task == POOLED else ticket.task
+            # The tasks of a range have one function.
+            if run.option(task).function == function:
+                withdrawn.append(msgspec.structs.replace(ticket, task=task))
+                self.extra_in_ranges -= ticket.count - 1
+            elif ticket.task == POOLED:
+                kept.append(self.issue_ticket(run, task, ticket.at, ticket.number))
+            else:
+                kept.append(ticket)
+        self.tickets = kept
+        return withdrawn
+
     def purge(self) -> None:
         """Drop the tasks that are no longer READY. A run whose pool shrinks keeps its oldest pooled tickets."""
         kept: deque[Ticket] = deque()

@@ -82,6 +82,7 @@ def run_probe(tables: Tables, probe: Probe, workers: list[WorkerState]) -> list[
         and (not locks or tables.gate.is_open(locks, tables.at))
         and tables.rates.is_open(run.option(task).rate)
         and tables.caps.is_open(run.option(task).cap)
+        and tables.pauses.is_open(run.option(task).function)
     ):
         run.move(task, StateCode.READY)
         run.ready_at[task] = tables.at

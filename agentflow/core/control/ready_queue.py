@@ -60,6 +60,7 @@ from agentflow.core.control.demand import Demand, class_of, demand_of
 from agentflow.core.control.heads import Head, score_key
 from agentflow.core.control.lanes import READY, Lane, Ticket, Tier
 from agentflow.core.control.limits.lapses import Asset
+from agentflow.core.control.limits.pauses import Pauses
 from agentflow.core.control.listings import Amounts, Listing
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.queue_index import QueueIndex
@@ -83,11 +84,23 @@ class ReadyQueue:
         The number of tasks that have ever entered, which is also the latest ticket number.
     groups_amounts : bool
         Whether a demand class stands for all amounts of its resources. In older logs each amount is a class of its own.
+    pauses : Pauses
+        The functions that are paused, and those that have lanes of their own.
     unsorted : list of Lane
         The lanes that `sort` must sort before the next task is served.
     """
 
-    __slots__ = ("_classes", "_index", "_lanes", "_stale", "depth", "entered", "groups_amounts", "unsorted")
+    __slots__ = (
+        "_classes",
+        "_index",
+        "_lanes",
+        "_stale",
+        "depth",
+        "entered",
+        "groups_amounts",
+        "pauses",
+        "unsorted",
+    )
 
     def __init__(self) -> None:
         self._lanes: dict[Demand, dict[Tier, Lane]] = {}
@@ -99,6 +112,7 @@ class ReadyQueue:
         self.depth = [0] * len(BASE_SCORE)
         self.entered = 0
         self.groups_amounts = False
+        self.pauses = Pauses()
         self.unsorted: list[Lane] = []
 
     # --- adding tasks ---------------------------------------------------------------------------------------
@@ -188,7 +202,7 @@ class ReadyQueue:
 
     def _lane_for(self, options: TaskOptions, level: int, priority: int, retries: int) -> Lane:
         """Return the lane to which the caller is about to add a task, creating it if necessary."""
-        demand = demand_of(options, level)
+        demand = demand_of(options, level, self.pauses.separated)
         lanes = self._lanes.get(demand)
         if lanes is None:
             lanes = self._lanes[demand] = {}
@@ -286,8 +300,12 @@ class ReadyQueue:
         result is 15 s. Without a rival it is infinite.
         """
         ticket, demand, lane = served
-        # Tasks with a rate limit or a cap may be the oldest for hours, and would cut every batch to one task.
-        classes = [each for each in self._classes if not (each.rate or each.cap) and worker.meets(each)]
+        # Tasks with a rate limit, a cap or a pause may be the oldest for hours, and would cut every batch to one task.
+        classes = [
+            each
+            for each in self._classes
+            if not (each.rate or each.cap or each.function in self.pauses.of) and worker.meets(each)
+        ]
         # A worker serves its group before tasks without one, whatever their scores.
         if worker.prefers(demand.group):
             classes = [each for each in classes if each.group is not None]
@@ -306,7 +324,7 @@ class ReadyQueue:
     def remove(self, run: RunState) -> None:
         """Drop all tasks of a run. Call this while they are still READY."""
         left = run.counts[READY]
-        for demand in {demand_of(options, run.level) for options in run.options}:
+        for demand in {self.demand_of(options, run.level) for options in run.options}:
             self._mark_stale(demand)
             for lane in self._lanes.get(demand, {}).values():
                 removed = sum([ticket.count for ticket in lane.remove_run(run, at_most=left)])
@@ -316,7 +334,7 @@ class ReadyQueue:
     def change_lanes(self, run: RunState) -> None:
         """Move the tasks of a run to the lanes of their current priorities. Their tickets keep their times and numbers."""
         self.sort()
-        for demand in dict.fromkeys(demand_of(options, run.level) for options in run.options):
+        for demand in dict.fromkeys(self.demand_of(options, run.level) for options in run.options):
             by_new_tier: dict[Tier, list[Ticket]] = {}
             for lane in self._lanes.get(demand, {}).values():
                 for ticket in lane.withdraw_run(run):
@@ -325,12 +343,19 @@ class ReadyQueue:
             for (priority, retries), tickets in by_new_tier.items():
                 lane = self._lane_for(run.option(tickets[0].task), run.level, priority, retries)
                 self.depth[priority] += sum(ticket.count for ticket in tickets)
-                for index, ticket in enumerate(tickets):
-                    # `withdraw_run` has replaced the pooled tickets by ones that name their tasks. Issuing those again
-                    # puts the tasks into the run's pool in the new lane. Plain tickets and ranges move as they are.
-                    if run.ordinal(ticket.task):
-                        tickets[index] = lane.issue_ticket(run, ticket.task, ticket.at, ticket.number)
-                lane.insert(tickets)
+                _insert_withdrawn(lane, tickets)
+
+    def separate(self, function: str) -> None:
+        """Give the tasks of a function lanes of their own. Their tickets keep their times and numbers."""
+        if function in self.pauses.separated:
+            return
+        self.pauses.separated.add(function)
+        self.sort()
+        for demand, shared in self.demand_lanes():
+            if tickets := shared.withdraw_function(function):
+                self._mark_stale(demand)
+                options = tickets[0].run.option(tickets[0].task)
+                _insert_withdrawn(self._lane_for(options, demand.level, *shared.tier), tickets)
 
     def purge(self) -> None:
         """Drop the tasks that are waiting for dependencies again.
@@ -370,6 +395,10 @@ class ReadyQueue:
             for demand_class in self._classes.keys() - self.demand_classes():
                 del self._classes[demand_class]
                 self._lanes.pop(demand_class, None)
+
+    def demand_of(self, options: TaskOptions, level: int) -> Demand:
+        """Return the demand under which a task is queued."""
+        return demand_of(options, level, self.pauses.separated)
 
     def class_of(self, demand: Demand) -> Demand:
         """Return the class of a demand; see `demand.class_of`."""
@@ -440,10 +469,12 @@ class ReadyQueue:
                 for ticket in lane.tickets_with_tasks():
                     yield ticket, lane
 
-    def eldest(self, without: Sequence[Rate | Cap] = ()) -> Ticket | None:
-        """Return the ticket that has waited longest, if any, leaving out the tasks with these limits."""
+    def eldest(self, without: Sequence[Rate | Cap | str] = ()) -> Ticket | None:
+        """Return the ticket that has waited longest, if any, leaving out the tasks with these limits or paused functions."""
         classes = [
-            demand for demand in self._classes if demand.rate not in without and demand.cap not in without
+            demand
+            for demand in self._classes
+            if demand.rate not in without and demand.cap not in without and demand.function not in without
         ]
         return min((head.ticket for head in self.heads(classes)), key=_AT_AND_NUMBER, default=None)
 
@@ -463,14 +494,27 @@ class ReadyQueue:
     def check_invariants(self) -> None:
         """Assert the invariants that hold between any two commands."""
         assert not self.unsorted, "lanes are sorted before they are served"
-        for lanes in self._lanes.values():
+        for demand, lanes in self._lanes.items():
             for lane in lanes.values():
                 lane.check_invariants()
+                functions = {each.run.option(each.task).function for each in lane.tickets_with_tasks()}
+                assert functions & self.pauses.separated <= {demand.function}, (
+                    "a paused function shares no lane"
+                )
 
 
 def capacities_when_idle(workers: Iterable[WorkerState], demand_class: Demand, _tier: Tier) -> list[Amounts]:
     """Return the `Capacities` of these workers if they ran nothing."""
     return [worker.totals_of(demand_class) for worker in workers if worker.meets(demand_class)]
+
+
+def _insert_withdrawn(lane: Lane, tickets: list[Ticket]) -> None:
+    """Add tickets that were withdrawn from another lane, and name their tasks."""
+    for index, ticket in enumerate(tickets):
+        # Issuing a ticket again puts its task into the run's pool in the new lane. Plain tickets and ranges move as they are.
+        if ticket.run.ordinal(ticket.task):
+            tickets[index] = lane.issue_ticket(ticket.run, ticket.task, ticket.at, ticket.number)
+    lane.insert(tickets)
 
 
 def _listings(demand: Demand, demand_class: Demand, lane: Lane) -> Iterator[Listing[Head]]:

@@ -271,6 +271,8 @@ def _retry_or_fail(tables: Tables, run: RunState, task: int, error: ErrorReport 
     if failures > options.retries or not retryable:
         fail(tables, run, task, error)
         return
+    if options.function and error is not None and error.retry_after_secs:
+        tables.pause(options.function, error.retry_after_secs, error.http_status)
     delay = backoff_secs(run, task, failures)
     if delay <= 0:
         requeue(tables, run, task)
@@ -316,6 +318,8 @@ def fire_timers(tables: Tables, at: float) -> None:
         tables.gate.prune(at)
     if tables.rates.meters:
         tables.rates.expire(at)
+    if tables.pauses.separated:
+        tables.pauses.expire(at, is_queue_empty=not any(tables.queue.depth))
     while tables.timeouts and tables.timeouts[0][0] <= at:
         stop_overdue(tables, heapq.heappop(tables.timeouts)[1])
 

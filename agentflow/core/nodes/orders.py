@@ -89,6 +89,7 @@ def _order(
         priority=run.priority(task),
         ordinal=run.ordinal(task),
         opened=_opened(run),
+        has_retries=run.option(task).retries > 0,
     )
 
 
@@ -132,6 +133,8 @@ def _plain_orders(
                 False,
                 (),
                 opened,
+                0,
+                asked.retries > 0,
             )
         )
     return orders

@@ -2,7 +2,7 @@
 
 A slot may hold a task that waits for admission, or a batch of which most has not begun. Only the worker knows, so a recall
 is a request: the worker reports what it has not started as `RETURNED`, and those tasks get their tickets in the queue back.
-The plane names further work: that of a drained worker, and that whose priority has changed.
+The plane names further work: that of a drained worker or a paused function, and that whose priority has changed.
 
 Invariant: a recall changes no replicated state and stops no call, so it may be lost, late or repeated.
 """

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from agentflow.core.control.assigning import is_unblocked
-from agentflow.core.control.demand import demand_of
 from agentflow.core.control.heads import Head, first_by_priority, score_key
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
@@ -46,7 +45,7 @@ class Ahead:
 
 def queued_task(plane: Plane, run: RunState, task: int) -> Head:
     """Return the position of a task that is in the queue."""
-    demand = demand_of(run.option(task), run.level)
+    demand = plane.queue.demand_of(run.option(task), run.level)
     return next(
         Head(each, demand, lane)
         for lane in plane.queue.lanes_of(demand)

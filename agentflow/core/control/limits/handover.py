@@ -15,7 +15,7 @@ from typing import TypeAlias
 
 import msgspec
 
-from agentflow.core.control.demand import Demand, demand_of
+from agentflow.core.control.demand import Demand
 from agentflow.core.control.limits import sharing
 from agentflow.core.control.placement import WorkerState, least_loaded
 from agentflow.core.control.runs import RunState
@@ -36,7 +36,7 @@ def fill_places(
     caps = tables.caps
     waiting = Counter(_function_of(tables, each) for each in caps.waits)
     for function, runs in vacant:
-        for run, demand in _queued_calls(runs, function):
+        for run, demand in _queued_calls(tables, runs, function):
             cap = demand.cap
             assert cap is not None
             # The calls may have a lower cap than their holder, and a call that was given up may still fill the place.
@@ -64,7 +64,7 @@ def count_handovers(tables: Tables) -> list[Vacancy]:
         if borrower is not None:
             borrowers.add(borrower)
             caps.handed_over[function] += 1
-        elif any(_queued_calls(runs, function)):
+        elif any(_queued_calls(tables, runs, function)):
             vacant.append((function, runs))
     return vacant
 
@@ -129,12 +129,12 @@ def _function_of(tables: Tables, attempt: AttemptId) -> str | None:
     return None if cap is None else cap.function
 
 
-def _queued_calls(runs: list[RunState], function: str) -> Iterator[tuple[RunState, Demand]]:
+def _queued_calls(tables: Tables, runs: list[RunState], function: str) -> Iterator[tuple[RunState, Demand]]:
     """Yield each demand with which a run may have queued a call of a function."""
     for run in runs:
         for options in run.options if run.counts[READY] else ():
             if options.cap is not None and options.cap.function == function:
-                yield run, demand_of(options, run.level)
+                yield run, tables.queue.demand_of(options, run.level)
 
 
 def _start(tables: Tables, run: RunState, demand: Demand, workers: list[WorkerState]) -> bool:

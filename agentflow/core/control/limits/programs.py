@@ -22,15 +22,20 @@ def of_program(options: Sequence[TaskOptions], program: str) -> Sequence[TaskOpt
     >>> [each.cap.function for each in of_program(options, "/etl/load.py")]
     ['__main__(/etl/load.py).fetch', 'service.fetch']
     """
-    if not program or not any(each.rate or each.share or each.cap for each in options):
+    if not program or not any(each.rate or each.share or each.cap or each.function for each in options):
         return options
     return tuple(_qualified(each, program) for each in options)
 
 
 def _qualified(options: TaskOptions, program: str) -> TaskOptions:
-    changes = {}
+    changes: dict[str, object] = {"function": _name_in(program, options.function)}
     for field, limit in {"rate": options.rate, "share": options.share, "cap": options.cap}.items():
-        if limit is not None and limit.function.startswith("__main__."):
-            function = limit.function.replace("__main__", f"__main__({program})", 1)
-            changes[field] = msgspec.structs.replace(limit, function=function)
+        if limit is not None:
+            changes[field] = msgspec.structs.replace(limit, function=_name_in(program, limit.function))
     return msgspec.structs.replace(options, **changes)
+
+
+def _name_in(program: str, function: str) -> str:
+    if not function.startswith("__main__."):
+        return function
+    return function.replace("__main__", f"__main__({program})", 1)

@@ -3,8 +3,8 @@
 Otherwise other tasks could take each of them in turn for ever. A task reserves while running attempts hold the rest of
 what it needs. Those may run for hours, or wait for a task that the reservation holds back; `lapses` bounds the harm.
 
-A task whose rate limit is used up reserves nothing, since that may last for hours too. When a permit becomes free, the task
-reserves that until its locks are free.
+A task whose rate limit is used up, or whose function is paused, reserves nothing, since that may last for hours too. When a
+permit becomes free, the task reserves that until its locks are free.
 """
 
 from __future__ import annotations
@@ -116,6 +116,8 @@ def _is_next_in_line(tables: Tables, waiter: Head) -> bool:
     """Return whether a task could start once some running attempts have ended."""
     holders = _holders_of(tables, waiter.demand)
     if not holders or not tables.rates.is_open(waiter.demand.rate):
+        return False
+    if not tables.pauses.is_open(waiter.demand.function):
         return False
     if not waiter.ticket.run.rules.has_lapses and not tables.caps.waits.keys().isdisjoint(holders):
         return False  # only for replaying logs of disk format 8
