@@ -338,6 +338,7 @@ def options_of(task: TaskId, node: TaskNode, call: Call | None) -> TaskOptions:
         rate=rate,
         share=share,
         cap=cap,
+        function=function_name(call.fn) if call is not None and node.retries else "",
     )
 
 
