@@ -179,7 +179,8 @@ class OncePerProcess(Generic[P, T]):
                     kept.value = self._load_unless_failed(version, kept, args, kwargs)
                     kept.variables = changes_between(before, _unobserved_variables())
                     observation = listener.get()
-                    version.has_unobserved |= observation is None
+                    # A thread keeps the observation of the task that has started it, also after that has ended.
+                    version.has_unobserved |= observation is None or not observation.is_open
                     version.has_uncacheable |= bool(observation and observation.uncacheable_reason)
                     kept.is_made = True
                     version.forget_failures(kept)

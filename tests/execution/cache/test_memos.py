@@ -314,3 +314,48 @@ def test_a_loaders_file_still_counts_after_its_cell_is_run_again(book, decorator
             assert answers(cluster, task, [x]) == ({"small"}, 0, [])
         (book.folder / "weights").write_text("large")
         assert len(cluster.outdated(cluster.map, task, [1, 2])) == 2
+
+
+# --- loads in the background ------------------------------------------------------------------------------------
+
+BACKGROUND = """
+import functools, threading
+from pathlib import Path
+@af.cache_key(ignore=["began", "gate"])
+def pause(): began.set(); gate.wait(60)
+@{decorator}
+def model(): pause(); return Path(FOLDER, "weights").read_text()
+@af.cache_key(ignore=["began", "threads"])
+def warm_up(): threads.append(threading.Thread(target=model)); threads[0].start(); return began.wait(60)
+@af.cache_key(ignore="gate")
+def task(x): gate.set(); return x, model()
+began, gate, threads = threading.Event(), threading.Event(), []
+"""
+
+
+@pytest.mark.filterwarnings("ignore:.*is not stored")
+@pytest.mark.parametrize(
+    ("decorator", "clear"), [("functools.cache", "cache_clear"), ("af.once_per_process", "release")]
+)
+def test_a_load_in_a_thread_that_outlives_its_task_counts_as_unobserved(book, cluster, decorator, clear):
+    names = book.restart(BACKGROUND.format(decorator=decorator))
+    (book.folder / "weights").write_text("small")
+    assert cluster.submit(names["warm_up"]).result()
+    names["gate"].set()
+    names["threads"][0].join()
+    assert answers(cluster, names["task"])[0] == {"small"}
+    (book.folder / "weights").write_text("large")
+    getattr(names["model"], clear)()
+    assert [answers(cluster, names["task"]) for _ in range(2)] == [({"large"}, 0, []), ({"large"}, 2, [])]
+
+
+def test_a_call_that_waits_for_an_unobserved_load_is_not_stored(book, cluster):
+    names = book.restart(BACKGROUND.format(decorator="af.once_per_process"))
+    (book.folder / "weights").write_text("small")
+    assert names["warm_up"]()
+    models, _, warned = answers(cluster, names["task"], [1])
+    names["threads"][0].join()
+    (book.folder / "weights").write_text("large")
+    names["model"].release()
+    assert (models, answers(cluster, names["task"], [1])) == ({"small"}, ({"large"}, 0, []))
+    assert "model() remembers a call from outside a task" in warned[0]

@@ -186,6 +186,15 @@ def _attributes(value: Any, names: set[str]) -> dict[str, Any]:
     return {name: part for name, part in attributes if name in names and not hasattr(type(part), "__get__")}
 
 
+class _Counts(NamedTuple):
+    """What a helper has done since it was cleared."""
+
+    runs: int = 0
+    """How often it has begun to run."""
+    hits: int = 0
+    entries: int = 0
+
+
 @dataclasses.dataclass
 class _History:
     """The history of a helper's cache in this process."""
@@ -193,8 +202,7 @@ class _History:
     memo: Memo | None = None
     """The helper when its cache was last seen empty, without the references to it."""
     users: int = 0
-    runs: int = 0
-    hits: int = 0
+    counts: _Counts = dataclasses.field(default_factory=_Counts)
     """Its counts when the last observed call ended."""
     suspect_period: str = ""
     """When some of its entries were made, if that is a reason to distrust them."""
@@ -229,7 +237,7 @@ class MemoUse:
             elif caches := _caches_of(memo):
                 for cache in caches:
                     self._begin(memo, cache)
-                is_empty = not any(_counts(cache)[0] for cache in caches)
+                is_empty = not any(_counts(cache).runs for cache in caches)
             else:
                 self._missing.append(memo)
                 is_empty = False
@@ -240,11 +248,18 @@ class MemoUse:
     def native_loads(self) -> list[str]:
         """Return the names of the helpers that may use native code and may have run since the start. Any thread may ask."""
         have_run = [
-            *(memo for memo in self._missing if any(_counts(cache)[0] for cache in _caches_of(memo))),
-            *(memo for memo, cache, _, runs, _ in self._used if _counts(cache)[0] != runs),
+            *(memo for memo in self._missing if any(_counts(cache).runs for cache in _caches_of(memo))),
+            *(memo for memo, cache, _, runs, _ in self._used if _counts(cache).runs != runs),
             *(memo for memo, name, loads in self._loaders if count_loads(name) != loads),
         ]
         return [name for memo in have_run if memo.inputs.is_opaque or memo.reads_files for name in memo.names]
+
+    def suspect_load(self) -> str:
+        """Return the reason if a loader cannot be trusted any more, or "". The call may have waited for another thread's load."""
+        for memo, _, _ in self._loaders:
+            if period := _suspect_period_of_loader(memo):
+                return _remembers(memo, period)
+        return ""
 
     def outdated_file(self) -> str:
         """Return the reason if a helper remembers a file that has changed since, or ""."""
@@ -255,17 +270,17 @@ class MemoUse:
 
     def _begin(self, memo: Memo, cache: Any) -> None:
         with _lock:
-            history, (runs, hits) = _histories.setdefault(cache, _History()), _counts(cache)
+            history, counts = _histories.setdefault(cache, _History()), _counts(cache)
             if not history.users:
-                _catch_up(history, memo, runs, hits)
+                _catch_up(history, memo, counts)
             history.users += 1
             suspect_period = history.suspect_period or _change(history, memo)
-        self._used.append((memo, cache, history, runs, bool(suspect_period)))
+        self._used.append((memo, cache, history, counts.runs, bool(suspect_period)))
         self._distrust(memo, suspect_period)
 
     def _distrust(self, memo: Memo, period: str) -> None:
         if period and not self.uncacheable_reason:
-            self.uncacheable_reason = f"{memo.display_name}() remembers a call from {period}; {_remedy(memo)}"
+            self.uncacheable_reason = _remembers(memo, period)
 
     def close(self) -> None:
         """Count the helpers' runs since the start as observed."""
@@ -273,8 +288,8 @@ class MemoUse:
             memo, cache, history, runs_before, was_suspect = self._used.pop()
             with _lock:
                 history.users -= 1
-                history.runs, history.hits = _counts(cache)
-                has_run = history.runs != runs_before
+                history.counts = _counts(cache)
+                has_run = history.counts.runs != runs_before
                 if has_run and was_suspect:
                     history.suspect_period = history.suspect_period or _OTHER_VARIABLES
                 elif has_run and self.uncacheable_reason and memo.inputs.has_helpers:
@@ -282,7 +297,7 @@ class MemoUse:
         while self._missing:  # the call may have imported its module
             for cache in _caches_of(memo := self._missing.pop()):
                 with _lock:
-                    _histories.setdefault(cache, _History(detached(memo), 0, *_counts(cache)))
+                    _histories.setdefault(cache, _History(detached(memo), 0, _counts(cache)))
 
 
 def _suspect_period_of_loader(memo: Memo) -> str:
@@ -294,14 +309,16 @@ def _suspect_period_of_loader(memo: Memo) -> str:
     return _HELPER if has_helpers and (version.has_unobserved or version.has_uncacheable) else ""
 
 
-def _catch_up(history: _History, memo: Memo, runs: int, hits: int) -> None:
+def _catch_up(history: _History, memo: Memo, counts: _Counts) -> None:
     """Note what has happened to a helper while no observed call was using it."""
-    if not runs:
+    if not counts.runs:
         history.memo, history.suspect_period = detached(memo), ""
         return
+    before = history.counts
     # After more calls with the same inputs the entries still fit. After a `cache_clear` they may be from any inputs.
-    is_new = history.memo is None or runs < history.runs or hits < history.hits
-    has_run = is_new or runs != history.runs
+    is_new = history.memo is None or counts.runs < before.runs or counts.hits < before.hits
+    # A run that began during an observed call may have ended after it, in a thread that the call left behind.
+    has_run = is_new or counts.runs != before.runs or counts.entries != before.entries
     if has_run and memo.reads_files:
         history.suspect_period = _FILES
     elif is_new and _may_differ(memo):
@@ -344,6 +361,10 @@ def _changed_variable(old: Inputs, new: Inputs) -> str:
     return next(changed, "something that it reads")
 
 
+def _remembers(memo: Memo, period: str) -> str:
+    return f"{memo.display_name}() remembers a call from {period}; {_remedy(memo)}"
+
+
 def _remedy(memo: Memo) -> str:
     if memo.loader or not memo.reads_variables:
         return _clearing(memo)
@@ -360,10 +381,9 @@ def _clearing(memo: Memo) -> str:
     return restart  # the program cannot clear what another process has imported
 
 
-def _counts(cache: Any) -> tuple[int, int]:
-    """Return how often a helper has run, and how often it was spared that, since it was cleared."""
+def _counts(cache: Any) -> _Counts:
     info = cache.cache_info()
-    return info.misses, info.hits
+    return _Counts(info.misses, info.hits, info.currsize)
 
 
 def _caches_of(memo: Memo) -> list[Any]:

@@ -378,6 +378,8 @@ class Observation:
         if self._window is not None:
             WATCH.close(self._window)
         reason = self.uncacheable_reason or PATCHES.uncacheable_reason
+        if self._memo_use is not None:
+            reason = reason or self._memo_use.suspect_load()
         if len(self.journal) > FEW_USES and (pending := self._pending_facts()) is not None:
             return Findings(tuple(pending), reason)
         memos = self._code.memos

@@ -43,7 +43,10 @@ HookTable: TypeAlias = Mapping[str, Mapping[str, Hook | WithShortcut]]
 """By module, and then by dotted names that are separated by spaces."""
 
 listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
-"""The observation whose `notice(hook, args, kwargs)` is called before each hooked function."""
+"""The observation whose `notice(hook, args, kwargs)` is called before each hooked function.
+
+It stays set after its call has ended, and sees nothing then. Only one that `is_open` observes.
+"""
 
 _READS_CALLERS_VARIABLES: Final = "duckdb"
 _PLACEHOLDER: Final = "placeholder"
