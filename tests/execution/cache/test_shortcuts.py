@@ -17,11 +17,13 @@ import numpy as np
 import pytest
 
 import agentflow as af
+from agentflow._util.context_variables import setting
 from agentflow.execution.cache.observing import facts, shortcuts
 from agentflow.execution.cache.observing.facts import Aspect, describe_change
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.journal import PendingFacts
 from agentflow.execution.cache.observing.observation import PATCHES, BatchObserver, Observation
+from agentflow.execution.cache.observing.patches import listener
 
 HINTS = [Hints(mentions_files=True)]
 
@@ -73,7 +75,8 @@ def trusted_stamps(monkeypatch):
 
 @pytest.fixture(autouse=True, scope="module")
 def hooks():
-    with PATCHES.held(is_cached=False):
+    # An observation stays in its context, where the threads of later tests would seem to be those of a task.
+    with PATCHES.held(is_cached=False), setting(listener, None):
         yield
 
 
