@@ -6,6 +6,7 @@ restart would mistake for a running server. They never run as root, which both s
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 import shutil
@@ -93,8 +94,14 @@ class Server(ABC):
         self.process = None
 
     def freeze(self) -> None:
-        """Let it keep its connections and answer nothing."""
-        self._signal(signal.SIGSTOP)
+        """Let it keep its connections and answer nothing. A signal takes effect later, so wait until all have stopped."""
+        assert self.process is not None
+        self.process.send_signal(signal.SIGSTOP)
+        # This returns when the last thread has stopped. From then on, the server starts no more children.
+        _, status = os.waitpid(self.process.pid, os.WUNTRACED)
+        assert os.WIFSTOPPED(status), f"{self.name} has ended"
+        for child in psutil.Process(self.process.pid).children(recursive=True):
+            stop_child(child)
 
     def thaw(self) -> None:
         """Let it go on."""
@@ -376,6 +383,14 @@ def fast_folder() -> str | None:
     if os.access(shared, os.W_OK) and shutil.disk_usage(shared).free > 2**30:
         return shared
     return None
+
+
+def stop_child(child: psutil.Process) -> None:
+    """Stop a server's child, which has one thread, and wait until it has stopped or ended."""
+    with contextlib.suppress(psutil.NoSuchProcess):
+        child.suspend()
+        while child.status() not in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE):
+            time.sleep(0.001)
 
 
 def free_port() -> int:
