@@ -108,6 +108,10 @@ class Survey(CodeHash):
             self._memoized.setdefault(value, self._ignored)
         super().add_object(value)
 
+    def forget_after(self, count: int) -> None:  # noqa: D102
+        self._has_objects |= len(self.seen) > count  # `is_frozen` cannot count them afterwards
+        super().forget_after(count)
+
     def write(self, tag: bytes, data: Any = b"") -> None:  # noqa: D102
         super().write(tag, data)
         if tag == b"installed":

@@ -135,3 +135,24 @@ def test_a_function_of_rows_is_hashed_again_only_after_its_global_has_changed(bo
         with pytest.warns(UserWarning, match="`RATE`"):
             cluster.apply(names["f"], {"a": [-1]}).wait()
         assert len(cluster.cache.entries()) == 20
+
+
+def test_a_change_in_place_is_noticed_in_a_function_that_ignores_another_global(book):
+    source = """
+        import threading
+        PROMPTS, began, edited = ["first"], threading.Event(), threading.Event()
+        @af.cache_key(ignore=["began", "edited"])
+        def ask():
+            began.set()
+            edited.wait()
+            return PROMPTS[0]
+    """
+    names = book.restart(source)
+    with book.cluster() as cluster, warnings.catch_warnings(action="ignore"):
+        run = cluster.submit(names["ask"])
+        assert names["began"].wait(SOON)
+        names["PROMPTS"][0] = "second"
+        names["edited"].set()
+        assert run.result(timeout=SOON) == "second"
+        names["PROMPTS"][0] = "first"
+        assert cluster.submit(names["ask"]).result(timeout=SOON) == "first"
