@@ -260,8 +260,11 @@ class CacheFolder:
         write_file(path, (), os.O_CREAT | os.O_EXCL)
         return path
 
-    def publish(self, records: Mapping[bytes, Record], max_bytes: int | None) -> None:
-        """Write staged records in one pack, erase those that their keys had, and evict others if necessary."""
+    def publish(self, records: Mapping[bytes, Record], max_bytes: int | None, *, erases: bool = True) -> None:
+        """Write staged records in one pack, erase those that their keys had, and evict others if necessary.
+
+        Unless it `erases`, a key may have several entries, of which readers get the one that was `created` last.
+        """
         try:
             check_private(self._packs.folder)
             # Only these are erased. Two programs that write a key at the same time must not erase each other's records.
@@ -270,7 +273,7 @@ class CacheFolder:
         except BaseException:
             self.discard(records.values())
             raise
-        if replaced:
+        if replaced and erases:
             self.discard(self._packs.erase(records, replaced))
         with self._tidying:
             self._packs.merge_small()

@@ -180,6 +180,8 @@ class Observation:
     ----------
     journal : Journal
         The latest uses of files, which `files` has yet to take over.
+    program : str
+        The name of the first program that the user's code has started, or "".
     secs : float
         Most of the CPU time that observing has taken, unless the call `is_cached`.
     """
@@ -193,7 +195,7 @@ class Observation:
     _named: list[str] | None = None
     _own_batch: BatchObserver | None = None
     _declared: frozenset[str] = frozenset()
-    _program = ""
+    program = ""
     _began = 0.0
 
     def __init__(
@@ -300,7 +302,7 @@ class Observation:
             window = self._open_window()
             WATCH.widen(window, places)
             window.has_program |= bool(program)
-            self._program = self._program or program
+            self.program = self.program or program
 
     def note_clock(self, clock: str) -> None:
         """Note that the call asks for the date or time."""
@@ -410,8 +412,8 @@ class Observation:
             return ""
         if window.has_overflowed:
             return f"more files were opened while it ran than the system could report; {_DECLARE}"
-        if self._program and window.unwatched_reason:
-            return f"the files of the program {self._program} cannot be observed ({window.unwatched_reason}); {_DECLARE}"
+        if self.program and window.unwatched_reason:
+            return f"the files of the program {self.program} cannot be observed ({window.unwatched_reason}); {_DECLARE}"
         reader = next((hint.reader for hint in self._code.hints if hint.reader), "")
         if reader and not any(fact.aspect in DATA_ASPECTS for fact in facts):
             elsewhere = "none was in the working directory or in a folder that the call names"
