@@ -46,7 +46,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.observing.paths import is_within
-from agentflow.execution.cache.pending import PendingEntries, Staged, why_unwritten
+from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
@@ -260,7 +260,7 @@ class Serving:
         examined = list(map(self._examine, range(len(values)), values, secs, findings))
         self._surveyor = None  # a result to which it still referred would be copied for the store
         receipts = [
-            self._stage(at, item, values[at]) if isinstance(item, _Storable) else item
+            self._stage(at, item, values[at], time.time()) if isinstance(item, _Storable) else item
             for at, item in enumerate(examined)
         ]
         for at, receipt in enumerate(receipts):
@@ -272,6 +272,20 @@ class Serving:
             put_receipt(self._objects, self._attempts[at], receipt)
         tasks = zip(self._tasks, self._kinds, strict=True)
         pending.add(keys, self._staged, [task for task, kind in tasks if kind is _CALL or kind in _GATHERS])
+
+    def record_late(
+        self, value: Any, secs: float, findings: Findings | None, start: BatchStart, pending: PendingEntries
+    ) -> None:
+        """Add the late result of the only order to the entries of its batch, if it may be stored; see `pending`.
+
+        It leaves no receipt, which nobody would delete, and no warning, which nobody would receive.
+        """
+        self._receipts = dict(start.receipts)
+        self._ended = pending.ended or self._ended
+        examined = self._examine(0, value, secs, findings)
+        if isinstance(examined, _Storable):
+            self._stage(0, examined, value, created=start.at)  # so that it is older than that of any retry
+            pending.add_late(self._keys, self._staged)
 
     def withdraw(self, pending: PendingEntries) -> None:
         """Take back the entries of `record_all`, because the attempts failed after all."""
@@ -416,7 +430,7 @@ class Serving:
         files = [file for piece in code if id(piece) not in known for file in surveyor.reach(piece).files]
         return combine_digests([data, *digests]), tuple(files), False
 
-    def _stage(self, at: int, storable: _Storable, result: Any) -> Receipt:
+    def _stage(self, at: int, storable: _Storable, result: Any, created: float) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
         entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
         keys = self._keys
@@ -436,7 +450,7 @@ class Serving:
             workflow=self._workflow,
             task=self._ids[at],
             function=self._calls[at].function,
-            created=time.time(),
+            created=created,
             versions=entry.versions + packed.versions,
             classes=packed.classes,
         )

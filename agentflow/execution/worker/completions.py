@@ -57,8 +57,9 @@ from agentflow.objects.base import ObjectStore, StoreUnavailable
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.engine_values import ON_ENGINE
 from agentflow.objects.lending import Result, StoredValue
+from agentflow.objects.sizes import size_bytes
 from agentflow.objects.small_pickles import values_of
-from agentflow.objects.temporary_values import TemporaryValue
+from agentflow.objects.temporary_values import TemporaryValue, plain_value
 
 CALL = TaskKind.CALL
 EXPAND = TaskKind.EXPAND
@@ -127,7 +128,7 @@ class Completer:
     ) -> Completion:
         """Store an attempt's result or exception, and return its completion. The value is removed from `outcome`.
 
-        Without `keep`, nothing is stored, because nobody waits for the attempt any more.
+        Without `keep`, nobody waits for the attempt any more, so a result is stored only in its run's cache.
         In a run with a cache, the caller must publish `pending` before it reports the completion.
         """
         try:
@@ -299,6 +300,8 @@ class Completer:
                 if serving is not None and pending is not None:
                     serving.withdraw(pending)  # the task fails, so its result must not be cached
                 raise
+        elif pending is not None and order.kind in CALLS:
+            self._record_late(order, value, outcome, findings, pending)
         return Completion(
             order.attempt,
             COMPLETED,
@@ -360,6 +363,23 @@ class Completer:
         serving = Serving(self._objects, [order], table)
         serving.record_all([value], [outcome.finished - outcome.started], [findings], pending)
         return serving
+
+    def _record_late(
+        self,
+        order: Order,
+        value: Any,
+        outcome: CallOutcome,
+        findings: Findings | None,
+        pending: PendingEntries,
+    ) -> None:
+        """Store the result of an abandoned attempt in its run's cache, if there is one."""
+        start = pending.start
+        if start is None:
+            return
+        if self._max_result_bytes is not None and size_bytes(plain_value(value)) > self._max_result_bytes:
+            return  # its task would have failed
+        serving = Serving(self._objects, [order], start.table)
+        serving.record_late(value, outcome.finished - outcome.started, findings, start, pending)
 
     def _count_readers(self, order: Order) -> int:
         """Count the tasks that receive an order's result as an argument.
