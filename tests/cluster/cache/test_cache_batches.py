@@ -148,7 +148,7 @@ def test_a_change_in_place_is_noticed_in_a_function_that_ignores_another_global(
             return PROMPTS[0]
     """
     names = book.restart(source)
-    with book.cluster() as cluster, warnings.catch_warnings(action="ignore"):
+    with pytest.warns(UserWarning, match="`PROMPTS` changed"), book.cluster() as cluster:
         run = cluster.submit(names["ask"])
         assert names["began"].wait(SOON)
         names["PROMPTS"][0] = "second"
