@@ -34,6 +34,7 @@ from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprin
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey
+from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
@@ -250,6 +251,11 @@ class RunKeys(msgspec.Struct, dict=True):
     def warned(self) -> set[tuple[str, str, int]]:
         """The functions about which this process has sent a warning; see `warnings_about`."""
         return self._shared("warned", set())
+
+    @functools.cached_property
+    def tallies(self) -> dict[str, NoneTally]:
+        """What this process has seen of the results of each map, by the map's id."""
+        return self._shared("tallies", {})
 
     @functools.cached_property
     def former_keys(self) -> dict[bytes, tuple[bytes, CallKey, Sequence[bytes]]]:

@@ -115,8 +115,12 @@ class PendingEntries:
 
     def warn(self, keys: RunKeys, attempt: AttemptId, fn: Any, reason: str) -> None:
         """Add the warning that a function's result was not stored, if one is due."""
-        if warnings := warnings_about(fn, reason, keys.warned):
-            self._warnings[attempt] = warnings
+        self.add_warnings(attempt, warnings_about(fn, reason, keys.warned))
+
+    def add_warnings(self, attempt: AttemptId, warnings: tuple[TaskWarning, ...]) -> None:
+        """Add warnings to the completion of an attempt."""
+        if warnings:
+            self._warnings[attempt] = self._warnings.get(attempt, ()) + warnings
 
     def withdraw(self, keys: RunKeys, key: bytes) -> None:
         """Take an entry back, because its attempt has failed after all."""

@@ -13,6 +13,7 @@ import time
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -48,6 +49,7 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.observing.paths import is_within
 from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
+from agentflow.execution.cache.unstored import NONE_REASON, NoneTally
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
@@ -68,6 +70,9 @@ _UNKNOWN: Final = Receipt()
 _UNOBSERVED: Final = Findings(uncacheable_reason="what it did was not observed")
 _NO_KEY: Final = CallKey()
 """Stands for the key of a task without a function."""
+
+_HITS_SEARCHED: Final = 32
+"""How many cached rows of a map are read to find one with a value."""
 
 
 def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Checks]:
@@ -257,6 +262,7 @@ class Serving:
         faster than the other way round because its code stays in the processor's cache.
         """
         keys, self._ended = self._keys, pending.ended or self._ended
+        secs = list(secs)
         examined = list(map(self._examine, range(len(values)), values, secs, findings))
         self._surveyor = None  # a result to which it still referred would be copied for the store
         receipts = [
@@ -270,8 +276,54 @@ class Serving:
                 if written := _written(values[at]):
                     keys.folder.discard([record_of_written(written.entry, written.size)])
             put_receipt(self._objects, self._attempts[at], receipt)
+        self._warn_of_nones(values, secs, receipts, pending)
         tasks = zip(self._tasks, self._kinds, strict=True)
         pending.add(keys, self._staged, [task for task, kind in tasks if kind is _CALL or kind in _GATHERS])
+
+    def _warn_of_nones(
+        self, values: Sequence[Any], secs: list[float], receipts: list[Receipt], pending: PendingEntries
+    ) -> None:
+        """Count the results of maps, and warn of a slow one that has both values and rows that return None."""
+        tallies = self._keys.tallies
+        last_rows: dict[str, int] = {}
+        for at, receipt in enumerate(receipts):
+            name = _map_of(self._ids[at])
+            is_none = receipt.unstored_reason == NONE_REASON
+            is_cacheable_row = name and self._kinds[at] in CALLS and (is_none or receipt.token)
+            if not is_cacheable_row:
+                continue
+            tally = tallies.get(name) or tallies.setdefault(name, NoneTally())
+            tally.add(secs[at], is_unstored_none=is_none)
+            if not (is_none or tally.has_value):
+                tally.has_value = self._is_value(at, receipt.digest, values[at])
+            last_rows[name] = at
+        for name, at in last_rows.items():
+            tally = tallies[name]
+            if not tally.is_costly:
+                continue
+            if not (tally.has_value or tally.has_searched_hits):
+                tally.has_searched_hits = True
+                tally.has_value |= self._has_hit_with_value(at, name)
+            if tally.has_value:
+                pending.add_warnings(self._attempts[at], tally.warnings(self._call_at(at).fn))
+
+    def _is_value(self, at: int, digest: bytes, result: Any) -> bool:
+        """Return whether a stored result is known to be more than None. A call that writes a file may be stored with that."""
+        if isinstance(self._call_at(at).fn, InBatches):
+            return type(result) is list and any(item is not None for item in result)
+        return digest != self._digest_of_none
+
+    @functools.cached_property
+    def _digest_of_none(self) -> bytes:
+        return self._digest(None)[0]
+
+    def _has_hit_with_value(self, at: int, name: str) -> bool:
+        """Return whether a row of a map that was found at submission has a value. No worker sees those rows."""
+        keys = self._keys
+        hits = islice((task for task in keys.served if _map_of(task) == name), _HITS_SEARCHED)
+        wanted = [keys.calls[task].key(self._inputs(at)) for task in hits if task in keys.calls]
+        found = keys.folder.find_all(set(wanted) - {b""}, is_used=False, refreshes=False)
+        return any(self._is_value(at, each.entry.digest, None) for each in found.values())
 
     def record_late(
         self, value: Any, secs: float, findings: Findings | None, start: BatchStart, pending: PendingEntries
@@ -518,6 +570,11 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
 
 
+def _map_of(task: TaskId) -> str:
+    """Return the id of the map to which a task belongs, or ""."""
+    return task.rpartition("[")[0]
+
+
 def _has_submitted_modules(placement: FunctionPlacement) -> bool:
     """Return whether all calls of a function see the variables of imported modules as they were at submission."""
     return placement.is_as_submitted and placement.offered is not None and placement.asked != "auto"
@@ -531,7 +588,7 @@ def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
     is_chunk = code.is_chunk and type(value) is not Written
     is_none = all(item is None for item in value) if is_chunk else value is None
     if is_none and not any(fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts):
-        return "it returned None and wrote no file, so it is called for its effect"
+        return NONE_REASON
     is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
     return findings.randomness if is_random else ""
 

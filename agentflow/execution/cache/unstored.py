@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import threading
 import warnings
 from typing import Any, Final
 
@@ -26,6 +27,12 @@ _INTENDED: Final = (
 """The beginnings of the reasons that need no warning: such a task is meant to run, follows one that is, or is stored
 by its next submission.
 """
+
+NONE_REASON: Final = "it returned None and wrote no file, so it is called for its effect"
+
+SLOW_CALL_SECS: Final = 0.005
+SLOW_MAP_SECS: Final = 2.0
+"""A warning that a map repeats its calls needs at least these times, for a typical call and for all together."""
 
 
 def is_intended(reason: str) -> bool:
@@ -53,6 +60,51 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )
     return (warning_at(fn, text, classes),)
+
+
+class NoneTally:
+    """Finds out whether a slow map returns None as an answer, and not because it is called for its effect.
+
+    Task threads share it without a lock. An addition that is lost only delays the warning.
+
+    Attributes
+    ----------
+    has_value : bool
+        Whether a row is known to have another result than None.
+    has_searched_hits : bool
+        Whether the rows that were found at submission were searched for such a result.
+    """
+
+    def __init__(self) -> None:
+        self.has_value = False
+        self.has_searched_hits = False
+        self._secs = 0.0
+        self._none_secs = 0.0
+        self._none_count = 0
+        self._warned = threading.Lock()
+        """Acquired by the thread that warns, and never released."""
+
+    def add(self, secs: float, *, is_unstored_none: bool) -> None:
+        """Count a call."""
+        self._secs += secs
+        if is_unstored_none:
+            self._none_secs += secs
+            self._none_count += 1
+
+    @property
+    def is_costly(self) -> bool:
+        """Whether the map is slow, and so are its calls that return None. One that only skips an empty row is not."""
+        return self._secs >= SLOW_MAP_SECS and self._none_secs > SLOW_CALL_SECS * self._none_count
+
+    def warnings(self, fn: Any) -> tuple[TaskWarning, ...]:
+        """Return the warning the first time, and then nothing."""
+        if not self._warned.acquire(blocking=False):
+            return ()
+        text = (
+            f"{name_of(fn)}() returns None for some rows and a value for others. None is not stored in the cache, so "
+            'those rows are computed again in every run. To store them, write `return ""` or `return False` instead'
+        )
+        return (warning_at(fn, text, NOT_CACHED),)
 
 
 def warning_at(fn: Any, text: str, classes: tuple[tuple[str, str], ...]) -> TaskWarning:
