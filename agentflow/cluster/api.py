@@ -220,6 +220,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         fn: TaskFunction[Result_co],
         *iterables: Iterable[Any],
         chunksize: int | None = None,
+        batch_size: Any = None,
         retries: int = 0,
         timeout: float | None = None,
         max_running: Any = None,
@@ -244,6 +245,10 @@ class ClusterAPI(Watchable, SuggestsNames):
         chunksize : int, optional
             The number of items per task. Short tasks are batched anyway, so this helps only for calls of less than a
             millisecond. If one call raises, its whole chunk fails, and the error names its item.
+        batch_size : int, optional
+            For a function that takes a list of items and returns one result for each, such as a model: the most items in
+            one call. Each item keeps its own task, result, error and entry in the cache; see `Workflow.map`. If the
+            function accepts this keyword, it gets it; write `af.Option(32)` then.
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".
@@ -291,6 +296,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         rows: Any,
         *,
         chunksize: int | None = None,
+        batch_size: Any = None,
         retries: int = 0,
         timeout: float | None = None,
         max_running: Any = None,
@@ -321,6 +327,8 @@ class ClusterAPI(Watchable, SuggestsNames):
             The number of rows per task, for calls of less than a millisecond. If a call raises, the other rows of its
             chunk are still computed and appear in the table. Retries and timeouts apply to whole chunks. By default each
             row is a task.
+        batch_size : int, optional
+            As for `map`. The function gets a list for each column that it names, or with `axis=1` a DataFrame.
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".
@@ -374,14 +382,14 @@ class ClusterAPI(Watchable, SuggestsNames):
             The items. With several iterables, the function gets one item of each, as with the built-in `map`.
         buffersize : int, optional
             The most items that are read ahead of the results. By default four per slot and at least 16; for short calls it
-            grows, up to 4,096.
+            grows, up to 4,096. With `batch_size` it is two batches for each call that may run at once.
         ordered : bool, optional
             If false, yield each result as soon as it exists, so that a slow call does not delay the others.
         progress : bool, optional
             If false, show no progress line.
         **options
-            Options of the tasks, and `return_exceptions`, as for `map`. If the function has a parameter `buffersize`,
-            `ordered` or `progress`, that value goes to the function instead.
+            Options of the tasks, `batch_size` and `return_exceptions`, as for `map`. If the function has a parameter
+            `buffersize`, `ordered` or `progress`, that value goes to the function instead.
 
         Returns
         -------

@@ -18,7 +18,8 @@ from agentflow._util.text import a_kind, short_repr
 from agentflow.cluster.dataframes.apply_calls import WithGroup, WithValue
 from agentflow.cluster.dataframes.apply_inputs import copy_as_frame, from_polars, read_groups, read_rows
 from agentflow.cluster.submitting.submit import positional_names
-from agentflow.core.scheduling import Call, Option, Workflow
+from agentflow.core.scheduling import Call, MapHandle, Option, Workflow
+from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, batch_size_of, is_option
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.check_settings import nearest
 from agentflow.core.scheduling.map_items import MAX_ITEMS, items_of
@@ -118,25 +119,29 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
         )
     if is_polars := is_a(rows, "polars", "DataFrame", "Series"):
         rows = from_polars(rows)
+    batch_size = batch_size_of(fn, options)
+    if is_option(fn, options):  # the checks below would take it for an argument
+        del options[BATCH_SIZE]
     call: Callable[..., Any]
     if isinstance(rows, pd.api.typing.DataFrameGroupBy | pd.api.typing.SeriesGroupBy):
         items, frame, layout = read_groups(rows, options.pop("include_groups", None))
         call = WithGroup(fn)
     elif _takes_columns(fn, frame := copy_as_frame(rows), options, is_series=isinstance(rows, pd.Series)):
-        return _flow_of_columns(fn, frame, chunksize, options)
+        return _flow_of_columns(fn, frame, chunksize, batch_size, options)
     elif isinstance(rows, pd.Series):
         items, call, layout = frame.iloc[:, 0].tolist(), WithValue(fn), Layout()
         if rows.name is None:
             frame = frame.set_axis(positional_names(fn, 1), axis=1)
     else:
-        from agentflow.cluster.dataframes.lazy_row import WithRow  # which imports pandas
+        from agentflow.cluster.dataframes.lazy_row import WithFrame, WithRow  # which imports pandas
 
         layout = _pop_row_options(options)
         # In a row of Polars, an integer beside a float stays an integer.
         items, dtype = read_rows(frame.astype(object) if is_polars else frame)
-        call = WithRow(fn, frame.columns, dtype, rows.attrs if isinstance(rows, pd.DataFrame) else {})
+        attrs = rows.attrs if isinstance(rows, pd.DataFrame) else {}
+        call = WithFrame(fn, frame, dtype, attrs) if batch_size else WithRow(fn, frame.columns, dtype, attrs)
     _check_call(fn, options)
-    if chunksize is None and len(items) > MAX_ITEMS:
+    if chunksize is None and batch_size is None and len(items) > MAX_ITEMS:
         chunksize = OVERSIZE_CHUNK_ROWS
         warnings.warn(
             f"a run has at most {MAX_ITEMS:,} tasks, so these {len(items):,} rows are divided into chunks. result() and "
@@ -145,12 +150,21 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
             stacklevel=level_of_caller(),
         )
     flow = Workflow(f"apply {name_of(fn)}")
-    if chunksize in (None, 1):
+    if batch_size is not None:
+        tasks = _map_jointly(flow, call, items, batch_size, options)
+    elif chunksize in (None, 1):
         tasks = flow.map(call, items, **options)
     else:
         tasks = map_in_batches(flow, call, items, chunksize, options, EveryItem)
     _keep_rows(flow, tasks.id, frame, layout)
     return flow
+
+
+def _map_jointly(
+    flow: Workflow, fn: Callable[..., Any], items: list[Any], batch_size: int, options: dict[str, Any]
+) -> MapHandle:
+    # The function may have an argument of this name too, but only in `kwargs=`.
+    return flow.map(fn, items, batch_size=Option(batch_size), **options)
 
 
 def _keep_rows(flow: Workflow, task: TaskId, frame: pd.DataFrame, layout: Layout) -> None:
@@ -282,7 +296,11 @@ def _check_call(fn: Callable[..., Any], options: dict[str, Any]) -> None:
 
 
 def _flow_of_columns(
-    fn: Callable[..., Any], frame: pd.DataFrame, chunksize: int | None, options: dict[str, Any]
+    fn: Callable[..., Any],
+    frame: pd.DataFrame,
+    chunksize: int | None,
+    batch_size: int | None,
+    options: dict[str, Any],
 ) -> Workflow:
     """Return the workflow for a function whose parameters name columns."""
     if not takes_keyword(fn, "axis"):
@@ -299,7 +317,10 @@ def _flow_of_columns(
     _warn_of_single_column(fn, frame, named)
     columns = [*positional, *named.values()]
     call, flow = WithColumns(fn, tuple(named)), Workflow(f"apply {name_of(fn)}")
-    if chunksize is not None:
+    if batch_size is not None:
+        _check_joint_columns(fn, frame, len(columns))
+        tasks = _map_jointly(flow, call, list(zip(*columns, strict=True)), batch_size, options)
+    elif chunksize is not None:
         items = list(zip(*columns, strict=True)) if columns else [()] * len(frame)
         tasks = map_in_batches(flow, call, items, chunksize, options, EveryItem)
     else:
@@ -308,6 +329,18 @@ def _flow_of_columns(
         tasks = map_columns(flow, call, CallColumns(Call(fn), columns, call.names, count), options)
     _keep_rows(flow, tasks.id, frame, Layout(concatenates=False))
     return flow
+
+
+def _check_joint_columns(fn: Callable[..., Any], frame: pd.DataFrame, count: int) -> None:
+    """Raise unless a function takes a column, and no list would take the place of a parameter's default."""
+    parameters = signature_of(fn).parameters.values()
+    positional = {each.name for each in parameters if each.kind is each.POSITIONAL_ONLY}
+    if not count or not positional.issubset(_names_in(frame)):
+        raise InvalidConfig(
+            f"with batch_size=, {name_of(fn)} gets a list for each column that it names, so it must name one, and each "
+            "of its positional-only parameters must; or pass axis=1 to get a DataFrame",
+            field=BATCH_SIZE,
+        )
 
 
 class WithColumns(Wrapper):

@@ -56,6 +56,37 @@ class WithRow(LikePandas):
         return result if convert is None else convert(result)
 
 
+class WithFrame(WithRow):
+    """A `WithRow` for `batch_size=`, whose function gets a DataFrame. Stored runs refer to this class by name."""
+
+    def __init__(self, fn: Any, frame: pd.DataFrame, dtype: Any, attrs: Mapping[Any, Any]) -> None:
+        super().__init__(fn, frame.columns, dtype, attrs)
+        # It is part of every row's key, so it must hold nothing of the other rows.
+        self.column_dtypes = list(frame.dtypes)
+        self.index_names = list(frame.index.names)
+        self.index_dtype = None if isinstance(frame.index, pd.MultiIndex) else frame.index.dtype
+
+    def joined(self, rows: list[Any]) -> pd.DataFrame:
+        """Return the rows with the columns, dtypes and labels that they had in their frame."""
+        *columns, labels = map(list, zip(*rows, strict=True))
+        index: pd.Index[Any]
+        if self.index_dtype is None:
+            index = pd.MultiIndex.from_tuples(labels, names=self.index_names)
+        else:
+            index = pd.Index(labels, dtype=self.index_dtype, name=self.index_names[0], tupleize_cols=False)
+        typed = [
+            pd.Series(values, dtype=dtype) for values, dtype in zip(columns, self.column_dtypes, strict=True)
+        ]
+        frame = pd.DataFrame(dict(enumerate(typed)), range(len(rows)))
+        frame = frame.set_axis(index).set_axis(self.columns.copy(), axis=1)
+        frame.attrs = copy.deepcopy(dict(self.attrs))
+        return frame
+
+    def label_of(self, row: tuple[Any, ...]) -> Any:
+        """Return the label of a row."""
+        return row[-1]
+
+
 class _LazyRow(pd.Series):
     def __new__(cls, *args: Any, **kwargs: Any) -> Any:
         return pd.Series(*args, **kwargs)  # for `type(row)(...)`

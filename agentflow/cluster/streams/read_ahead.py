@@ -26,10 +26,12 @@ class ReadAhead:
     source : iterator
         The items.
     changed : Condition
-        Guards the attributes. It is notified when the first item is waiting, when all allowed items have been read, and
+        Guards the attributes. It is notified when `least` items are waiting, when all allowed items have been read, and
         when the source ends.
     is_abandoned : callable, optional
         If given, the source is read on a thread, which exits once this returns true. Otherwise `allow` reads it.
+    least : int
+        The fewest items that are of use to the consumer.
 
     Attributes
     ----------
@@ -44,13 +46,18 @@ class ReadAhead:
     """
 
     def __init__(
-        self, source: Iterator[Any], changed: threading.Condition, is_abandoned: Callable[[], bool] | None
+        self,
+        source: Iterator[Any],
+        changed: threading.Condition,
+        is_abandoned: Callable[[], bool] | None,
+        least: int = 1,
     ) -> None:
         self.items: list[Any] = []
         self.room = 0
         self.has_ended = False
         self.error: BaseException | None = None
         self._changed = changed
+        self._least = least
         self._source = source if is_abandoned is None else None
         if is_abandoned is not None:
             read = contextvars.copy_context().run
@@ -102,7 +109,7 @@ class ReadAhead:
             if not self.has_ended:
                 self.items.append(item)
                 self.room -= 1
-                if len(self.items) == 1 or not self.room:
+                if len(self.items) == self._least or not self.room:
                     self._changed.notify_all()
 
     def _end(self, error: BaseException | None) -> None:

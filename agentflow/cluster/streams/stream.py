@@ -33,11 +33,12 @@ from agentflow.cluster.streams.thread_bound import is_bound_to_thread
 from agentflow.cluster.submitting.jobs import pop_return_exceptions
 from agentflow.cluster.submitting.slot_shortage import count_slots
 from agentflow.cluster.submitting.submit import check_iterables, map_flow, warn_of_zipped_constant
+from agentflow.core.scheduling.batch_sizes import batch_size_of
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.map_items import length_of
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_options import GivenOptions
-from agentflow.errors import AgentflowError, Refused, TaskFailed, UpstreamFailed
+from agentflow.core.scheduling.task_options import options_of_map
+from agentflow.errors import AgentflowError, InvalidConfig, Refused, TaskFailed, UpstreamFailed
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.batches import as_yielded
 from agentflow.observe.waiting import JobCounts
@@ -94,6 +95,11 @@ def start_stream(
     check_iterables(iterables)
     warn_of_zipped_constant(fn, iterables)
     map_flow(fn, [()] * max(1, len(iterables)), None, options)  # raises if the calls would be invalid
+    if size is not None and size < (batch_size := batch_size_of(fn, options) or 1):
+        raise InvalidConfig(
+            f"a buffer of {plural(size, 'item')} cannot fill a call of batch_size={batch_size}; leave out buffersize=",
+            field="buffersize",
+        )
     runs.backend.check_can_wait()
     buffer = _Buffer(
         runs,
@@ -162,7 +168,9 @@ class _Buffer:
         self._fn = fn
         self._options = options
         self._repeats = Repeats(COUNTED_ITEMS)
-        self._limits = GivenOptions(options, fn).given
+        self._limits = options_of_map(options, fn).given
+        self._batch_size = batch_size_of(fn, options) or 1
+        """Items are submitted in multiples of this, apart from the last ones."""
         self._most_at_once = max(calls_at_once(self._limits, 1), MAX_SIZE // 2)
         self._is_adaptive = buffersize is None
         self._feeder: Feeder[_Item] = Feeder(runs, "imap", 1, self._counts if shows_progress else None)
@@ -184,7 +192,8 @@ class _Buffer:
         items = as_yielded(rows, is_lazy=True)
         # A database cursor may be bound to this thread, and a simulation must not depend on the timing of threads.
         is_direct = items is rows or backend.moves_time or is_bound_to_thread(iterables)
-        self._source = ReadAhead(items, self._changed, None if is_direct else lambda: backend.closed)
+        is_abandoned = None if is_direct else lambda: backend.closed
+        self._source = ReadAhead(items, self._changed, is_abandoned, least=self._batch_size)
 
     def start(self) -> None:
         """Submit the first items."""
@@ -240,7 +249,7 @@ class _Buffer:
                 raise StopIteration if source.error is None else source.error
             self._backend.check_open()
             self._allow()
-            if self._is_due(len(source.items)):
+            if self._is_due(self._count_ready()):
                 self._submit_items()
             elif self._batches or not source.has_ended:
                 self._wait()
@@ -275,10 +284,11 @@ class _Buffer:
     def _wait(self) -> None:
         """Wait until a run has news, or the source has something to submit."""
         source = self._source
-        timeout = self._linger_left() if source.items else None
+        timeout = self._linger_left() if self._count_ready() else None
 
         def is_due() -> bool:
-            if source.items and (timeout is None or self._is_full_batch(len(source.items))):
+            count = self._count_ready()
+            if count and (timeout is None or self._is_full_batch(count)):
                 return True
             return not self._batches and (source.has_ended or self._backend.closed)
 
@@ -288,8 +298,13 @@ class _Buffer:
     # --- Submitting -----------------------------------------------------------------------------------------
 
     def _is_refill_due(self) -> bool:
-        source = self._source
-        return self._is_due(len(source.items) + (0 if source.has_ended else self._free()))
+        return self._is_due(self._count_ready() + (0 if self._source.has_ended else self._free()))
+
+    def _count_ready(self) -> int:
+        """Return how many of the items that were read can be submitted."""
+        has_ended = self._source.has_ended  # first, since the source's thread may add its last items
+        count = len(self._source.items)
+        return count if has_ended else count - count % self._batch_size
 
     def _is_due(self, count: int) -> bool:
         """Return whether this many items should be submitted without waiting for more."""
@@ -302,7 +317,8 @@ class _Buffer:
         """Return how many more items the source should be allowed to read."""
         held = self._allowed - self.delivered
         # Half of a buffer that has grown keeps the slots busy, and each further run costs as much as a hundred items.
-        return 0 if held > max(self._least_size, self._size // 2) else max(0, self._size - held)
+        free = 0 if held > max(self._least_size, self._size // 2) else max(0, self._size - held)
+        return free - free % self._batch_size
 
     def _linger_left(self) -> float:
         secs = max(LINGER_SECS, self._window.round_trip_secs or 0.0) * len(self._batches) ** 2
@@ -326,7 +342,7 @@ class _Buffer:
 
     def _refill(self) -> None:
         self._allow()
-        if self._source.items:
+        if self._count_ready():
             self._submit_items()
 
     def _allow(self) -> None:
@@ -345,12 +361,13 @@ class _Buffer:
             window, slots = self._window, count_slots(self._backend, self._limits.get("group"))
             window.slots = min(calls_at_once(self._limits, slots), self._most_at_once)
             # Half of the buffer is refilled at a time, so it must hold twice what runs at once.
-            self._least_size = max(MIN_SIZE, ITEMS_PER_SLOT * slots, 2 * window.slots)
+            self._least_size = max(MIN_SIZE, ITEMS_PER_SLOT * slots, 2 * window.slots * self._batch_size)
             self._size = max(self._least_size, min(int(window.slots * window.calls_per_slot), MAX_SIZE))
 
     def _submit_items(self) -> None:
         with self._changed:
-            items, self._source.items = self._source.items, []
+            count, read = self._count_ready(), self._source.items
+            items, self._source.items = read[:count], read[count:]
         for taken, outcome in self._feeder.submit_valid(items, self._send):
             part = _Invalid(outcome) if isinstance(outcome, Exception) else outcome
             self._batches[part] = self._submitted

@@ -17,6 +17,7 @@ from agentflow.cluster.submitting.submit import (
     yield_to_function,
 )
 from agentflow.core.scheduling import Option, Workflow
+from agentflow.core.scheduling.batch_sizes import batch_size_of
 from agentflow.core.scheduling.signatures import takes_keyword
 from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import Keep
@@ -85,6 +86,11 @@ def _pop_map_options(
     given = {name: words.pop(name, None) for name in ("chunksize", *_OF_SUBMISSION)}
     own = yield_to_function(fn, words, filled, **given)
     chunksize = own.pop("chunksize")
+    if chunksize is not None and batch_size_of(fn, words) is not None:
+        raise InvalidConfig(
+            "chunksize= makes one task of several calls, and batch_size= one call of several tasks; leave out chunksize=",
+            field="chunksize",
+        )
     if pop_return_exceptions(fn, words):
         return own, None, True  # a chunk fails as a whole, and each call needs an outcome of its own
     return own, chunksize, False

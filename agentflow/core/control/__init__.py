@@ -21,13 +21,14 @@ The path of a task:
 2. After each log entry, `assigning.assign_tasks` assigns ready tasks to the workers that `placement` chooses. Each
    becomes RUNNING with a `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is
    short, `batching.BatchPlan` chooses other tasks to follow it in the same slot. `next_batches` may assign such a batch
-   before the slot is free.
+   before the slot is free. With `batch_size=`, `joint_batches` chooses the tasks that share a call.
 3. The worker's `Report` reaches `Plane._report` through the log. `Tables.complete_all` handles ordinary
    completions in bulk, and `task_life.finish_attempt` handles all other outcomes.
 4. `task_life.settle` gives the task its final state, and `task_life.propagate` updates its dependents:
    `triggers.decide` determines whether each one runs, waits or is skipped.
 5. A failed attempt goes to `task_life._retry_or_fail`, and the attempts of a dead worker to
-   `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails.
+   `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails. `halving` divides a
+   shared call that has failed.
 
 The words of the queue:
 

@@ -1,7 +1,7 @@
 """Assigns queued tasks to free slots, after each log entry.
 
 `turns` chooses the priority, `ready_queue` the task, `placement` the worker, `limits` what has to wait,
-and `batching` what goes along. `contenders` leaves out the tasks that have not fitted.
+and `batching` or `joint_batches` what goes along. `contenders` leaves out the tasks that have not fitted.
 `next_batches` fills the slots that are about to become free.
 """
 
@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import NamedTuple
 
-from agentflow.core.control import poison
+from agentflow.core.control import joint_batches, poison
 from agentflow.core.control.batching import BatchPlan, cost_of
 from agentflow.core.control.contenders import Contenders
 from agentflow.core.control.demand import ANY_LOCKS, Demand
@@ -48,7 +48,7 @@ def assign_tasks(tables: Tables) -> None:
 
 
 def admitted(tables: Tables, demands: list[Demand]) -> list[Demand]:
-    """Return the demands or demand classes that no held lock, rate limit, cap or pause keeps waiting."""
+    """Return the demands or demand classes that no held lock, rate limit, cap, pause or unfilled batch keeps waiting."""
     return [
         demand
         for demand in demands
@@ -56,6 +56,7 @@ def admitted(tables: Tables, demands: list[Demand]) -> list[Demand]:
         and (demand.rate is None or tables.rates.is_open(demand.rate))
         and (demand.cap is None or tables.caps.is_open(demand.cap))
         and (not demand.function or tables.pauses.is_open(demand.function))
+        and (demand.joint is None or not joint_batches.waits_for_rows(tables, demand))
     ]
 
 
@@ -132,7 +133,7 @@ class Round:
                 if preferred is not None:
                     continue  # the next iteration assigns that task, or drops its class
             self._serve(choice, worker, slot)
-            if demand.rate or demand.cap:
+            if demand.rate or demand.cap or demand.joint:
                 classes = admitted(self._tables, classes)  # this task may have used up the limit
 
     def _choose(self, classes: list[Demand]) -> Choice | None:
@@ -170,7 +171,9 @@ class Round:
             batch = BatchPlan(
                 ticket, lane, slots=slots, now=tables.at, overtaken_after=until, paused=tables.pauses.of
             ).choose()
-        if len(batch) > 1 or behind:
+        if demand.joint is not None and (carried := joint_batches.serve_rows(tables, choice.head)):
+            tables.assign_joint(ticket, carried, worker, slot)
+        elif len(batch) > 1 or behind:
             tables.assign_batch(ticket, batch, lane, worker, behind)
         else:
             tables.assign(ticket, worker, slot)
@@ -178,7 +181,7 @@ class Round:
 
 
 def _needs_only_a_slot(demand: Demand) -> bool:
-    return not (demand.resources or demand.locks or demand.rate or demand.share or demand.cap)
+    return not (demand.resources or demand.locks or demand.rate or demand.share or demand.cap or demand.joint)
 
 
 def _has_room(worker: WorkerState) -> bool:

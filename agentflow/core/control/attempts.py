@@ -7,19 +7,24 @@ from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from itertools import chain, count, repeat
+from typing import Final
 
 import msgspec
 
+from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState
 from agentflow.ids import AttemptId
+
+_NO_LIMITS: Final = TaskOptions()
 
 
 class Live(msgspec.Struct, frozen=True, gc=False):
     """A running attempt.
 
     `number` counts the attempts of its task, and `ticket_number` is that of the ticket with which the task was served.
-    `batch` is the first attempt of its batch, or 0 if it runs alone.
+    `batch` is the first attempt of its batch, or 0 if it runs alone. It `is_carried` if that attempt makes its call; see
+    `joint_batches`.
     """
 
     run: RunState
@@ -29,6 +34,12 @@ class Live(msgspec.Struct, frozen=True, gc=False):
     assigned: float
     ticket_number: int
     batch: AttemptId = 0
+    is_carried: bool = False
+
+    @property
+    def limits(self) -> TaskOptions:
+        """The options by which it holds resources, locks and the permits of limits."""
+        return _NO_LIMITS if self.is_carried else self.run.option(self.task)
 
 
 class LiveAttempts(Mapping[AttemptId, Live]):
@@ -55,6 +66,11 @@ class LiveAttempts(Mapping[AttemptId, Live]):
             size = attempt - start + 1
             self.singles.update(_unpacked(start, self.take(start, size), size))
         return self.singles.get(attempt)
+
+    def carrier_of(self, attempt: AttemptId) -> AttemptId:
+        """Return the attempt that makes the call of a running one; see `joint_batches`."""
+        live = self[attempt]
+        return live.batch if live.is_carried else attempt
 
     def run_of(self, batch: AttemptId) -> RunState:
         """Return the run of a batch that has not ended."""
@@ -110,7 +126,7 @@ def _later(first: Live, offset: int) -> Live:
 
 
 def _unpacked(start: AttemptId, first: Live, size: int) -> Iterator[tuple[AttemptId, Live]]:
-    run, task, number, worker, assigned, ticket_number, batch = msgspec.structs.astuple(first)
+    run, task, number, worker, assigned, ticket_number, batch, _ = msgspec.structs.astuple(first)
     same = repeat(number), repeat(worker), repeat(assigned)
     attempts = map(Live, repeat(run, size), count(task), *same, count(ticket_number), repeat(batch))
     return enumerate(attempts, start)

@@ -7,7 +7,7 @@ from collections.abc import Container
 
 import msgspec
 
-from agentflow.core.control.commands import Cap, Rate, Share, TaskOptions
+from agentflow.core.control.commands import Cap, Joint, Rate, Share, TaskOptions
 
 ANY_LOCKS = ("",)
 """Stands for the locks in a demand class."""
@@ -31,6 +31,7 @@ class Demand(msgspec.Struct, frozen=True, array_like=True, gc=False, cache_hash=
     share: Share | None
     cap: Cap | None
     function: str = ""
+    joint: Joint | None = None
 
 
 def demand_of(options: TaskOptions, level: int = 0, separated: Container[str] = ()) -> Demand:
@@ -45,6 +46,7 @@ def demand_of(options: TaskOptions, level: int = 0, separated: Container[str] = 
         options.share,
         options.cap,
         options.function if options.function in separated else "",
+        options.joint,
     )
 
 

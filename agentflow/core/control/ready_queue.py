@@ -55,7 +55,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from agentflow.core.control.commands import Cap, Rate, TaskOptions
+from agentflow.core.control.commands import Cap, Joint, Rate, TaskOptions
 from agentflow.core.control.demand import Demand, class_of, demand_of
 from agentflow.core.control.heads import Head, score_key
 from agentflow.core.control.lanes import READY, Lane, Ticket, Tier
@@ -448,6 +448,10 @@ class ReadyQueue:
     def lanes_of(self, demand: Demand) -> list[Lane]:
         """Return the non-empty lanes of a demand."""
         return [lane for lane in self._lanes.get(demand, {}).values() if lane.tickets]
+
+    def lanes_of_map(self, joint: Joint) -> list[Lane]:
+        """Return the non-empty lanes of a map with `batch_size=`."""
+        return [lane for demand in self._lanes if demand.joint == joint for lane in self.lanes_of(demand)]
 
     def lanes(self) -> list[Lane]:
         """Return the non-empty lanes."""

@@ -69,7 +69,7 @@ def reopen(
         run.move(task, StateCode.PENDING)
         run.value[task] = -1
         run.settled_at[task] = -1.0
-        for table in (run.errors, run.root, run.failures, run.released):
+        for table in (run.errors, run.root, run.failures, run.released, run.half_of):
             table.pop(task, None)
     run.reopened += tuple(Reopened(at, attempts, each.start, len(each)) for each in stretches(reopened))
     for task in sorted(affected.grafts):

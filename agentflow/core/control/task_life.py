@@ -33,7 +33,16 @@ from agentflow.core.control.poison import enqueue_or_isolate, is_testing
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
 from agentflow.core.control.retry import FAILED_STATES, count_losses, recount, reopen, still_lost
-from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode, Tally, backdate
+from agentflow.core.control.runs import (
+    SETTLED,
+    AttemptRow,
+    FailedRow,
+    Halving,
+    RunState,
+    StateCode,
+    Tally,
+    backdate,
+)
 from agentflow.core.control.tables import COMPLETED, Stop, Tables, attempt_row
 from agentflow.core.control.triggers import Decision, decide
 from agentflow.ids import AttemptId
@@ -50,9 +59,9 @@ def end_attempt(
     else:
         live = _detach(tables, attempt, None if completion.is_cached else tables.at)
         if tables.rates.meters:
-            tables.note_call(live.run.option(live.task), completion)
+            tables.note_call(live.limits, completion)
     run, task, number, worker, assigned = live.run, live.task, live.number, live.worker, live.assigned
-    if state in (AttemptState.CANCELLED, AttemptState.TIMED_OUT) and (cap := run.option(task).cap):
+    if state in (AttemptState.CANCELLED, AttemptState.TIMED_OUT) and (cap := live.limits.cap):
         tables.caps.give_up(cap.function, attempt, worker.id)
     if tables.gate.held_up:
         tables.gate.clear_delay(run.option(task).locks)
@@ -78,7 +87,7 @@ def _detach(tables: Tables, attempt: AttemptId, called_by: float | None = None) 
     del live.worker.running[attempt]
     if live.batch:
         tables.leave_batch(live.worker, live.batch)
-    tables.release(attempt, live.run.option(live.task), live.worker, called_by)
+    tables.release(attempt, live.limits, live.worker, called_by)
     return live
 
 
@@ -125,7 +134,7 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
         _recover_inputs(tables, live.run, live.task, completion.lost, completion.lost_values)
     else:
         live = end_attempt(tables, completion.attempt, AttemptState.FAILED, completion)
-        _retry_or_fail(tables, live.run, live.task, completion.error)
+        _retry_or_fail(tables, live, completion.error)
 
 
 def _complete(tables: Tables, completion: Completion) -> None:
@@ -264,25 +273,53 @@ def recompute_sources(tables: Tables, run: RunState, lost: Iterable[int]) -> Non
                 rerun(tables, source, gone)
 
 
-def _retry_or_fail(tables: Tables, run: RunState, task: int, error: ErrorReport | None) -> None:
+def _retry_or_fail(tables: Tables, live: Live, error: ErrorReport | None) -> None:
+    run, task = live.run, live.task
     failures = run.failures[task] = run.failures.get(task, 0) + 1
     options = run.option(task)
-    retryable = error is None or error.retry
-    if failures > options.retries or not retryable:
+    has_retry = failures <= options.retries and (error is None or error.retry)
+    joint_batch = live.batch if options.joint else 0
+    may_be_halved = bool(joint_batch) and error is not None and not error.is_of_whole_call
+    if not (has_retry or may_be_halved):
         fail(tables, run, task, error)
         return
     if options.function and error is not None and error.retry_after_secs:
         tables.pause(options.function, error.retry_after_secs, error.http_status)
-    delay = backoff_secs(run, task, failures)
+    if error is not None and may_be_halved and (task in run.half_of or not has_retry):
+        _set_aside(tables, live, error)
+        return
+    # The rows of a call get the same jitter, so that they return together.
+    delay = backoff_secs(run, task, failures, jitter_key=joint_batch or None)
     if delay <= 0:
         requeue(tables, run, task)
         return
     tables.postpone(run, task, delay)
 
 
+def _set_aside(tables: Tables, live: Live, error: ErrorReport) -> None:
+    """Leave a row of a failed joint batch to `halving`."""
+    run, task = live.run, live.task
+    run.move(task, StateCode.RETRYING)
+    halving = run.halvings.setdefault(run.function(task), Halving())
+    halving.aside.setdefault(live.batch, []).append(FailedRow(task, live.ticket_number, error))
+    halving.latest.pop(task, None)
+    tables.runs_with_rows_aside.add(run.id)
+
+
 def requeue(tables: Tables, run: RunState, task: int) -> None:
     """Run a task again after an unsuccessful attempt, or make it wait if its inputs are being recomputed."""
     _apply_decision(tables, run, task, recount(run, task) if run.reopened else Decision.RUN)
+
+
+def requeue_in_place(tables: Tables, run: RunState, task: int, ticket_number: int) -> None:
+    """Like `requeue`, but give the task its last ticket back, so that it goes before those that have entered since."""
+    decision = recount(run, task) if run.reopened else Decision.RUN
+    if decision is not Decision.RUN:
+        _apply_decision(tables, run, task, decision)
+        return
+    run.move(task, StateCode.READY)
+    # The clock may have been set back while nothing was queued.
+    tables.queue.put_back(run, task, min(tables.entered_at(run, task), tables.at), ticket_number)
 
 
 def _apply_decision(tables: Tables, run: RunState, task: int, decision: Decision) -> None:
@@ -295,8 +332,11 @@ def _apply_decision(tables: Tables, run: RunState, task: int, decision: Decision
         run.move(task, StateCode.PENDING)
 
 
-def backoff_secs(run: RunState, task: int, failures: int) -> float:
-    """Return the delay before the next try. The jitter is a hash, so that every master computes the same delay."""
+def backoff_secs(run: RunState, task: int, failures: int, jitter_key: int | None = None) -> float:
+    """Return the delay before the next try. The jitter is a hash, so that every master computes the same delay.
+
+    Tasks with the same `jitter_key` get the same jitter. By default each has its own.
+    """
     backoff = run.option(task).backoff
     if backoff.base <= 0:
         return 0.0
@@ -304,7 +344,7 @@ def backoff_secs(run: RunState, task: int, failures: int) -> float:
         delay = min(backoff.maximum, backoff.base * float(backoff.factor) ** (failures - 1))
     except OverflowError:
         delay = backoff.maximum
-    noise = zlib.crc32(f"{run.id}/{task}/{failures}".encode()) / 2**32
+    noise = zlib.crc32(f"{run.id}/{task if jitter_key is None else jitter_key}/{failures}".encode()) / 2**32
     return float(delay * (1.0 - backoff.jitter * noise))
 
 
@@ -348,7 +388,7 @@ def _time_out(tables: Tables, attempt: AttemptId, completion: Completion | None 
     detail = f"no result within its timeout of {options.timeout:g} s"
     error = ErrorReport("TimedOut", detail, retry=options.retry_late)
     live.run.rows[-1] = msgspec.structs.replace(live.run.rows[-1], error=error)
-    _retry_or_fail(tables, live.run, live.task, error)
+    _retry_or_fail(tables, live, error)
 
 
 def mark_settled(tables: Tables, run: RunState, task: int, state: int) -> None:

@@ -90,6 +90,7 @@ def _order(
         ordinal=run.ordinal(task),
         opened=_opened(run),
         has_retries=run.option(task).retries > 0,
+        is_joint=run.option(task).joint is not None,
     )
 
 
@@ -135,6 +136,7 @@ def _plain_orders(
                 opened,
                 0,
                 asked.retries > 0,
+                asked.joint is not None,
             )
         )
     return orders

@@ -61,6 +61,7 @@ class WorkflowLike(Protocol):
     maps: dict[TaskId, MapHandle]
     sources: dict[TaskId, RunOutput]
     _barriers: frozenset[TaskId]
+    _batch_sizes: Mapping[TaskId, int]
 
     @property
     def calls(self) -> dict[TaskId, Call]:

@@ -126,11 +126,8 @@ class FunctionInfo(msgspec.Struct, frozen=True):
                 advice = "" if own is None and meant is None else f"; did you mean {own or meant}=?"
                 if own is None and word in OF_OPTIONS:
                     advice = f", and the option for that is {OF_OPTIONS[word]}"
-                elif own is None and word == "batch_size":  # `chunksize=` would still pass one item per call
-                    advice = (
-                        "; to give each call several items, map over batches: [items[at : at + 32] for at in "
-                        "range(0, len(items), 32)]. The manual's models.md has the recipe"
-                    )
+                elif own is None and word == "batch_size":
+                    advice = "; as an option, it belongs to map, imap and apply"
                 takes = f"it has {', '.join(sorted(self.names))}" if self.names else "it has none"
                 raise InvalidConfig(
                     f"{name_of(fn)} has no parameter {word!r}{advice or f'; {takes}'}", field=word

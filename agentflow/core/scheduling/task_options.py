@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, TypeVar, cast
 
 from agentflow.core.scheduling.argument_search import ArgumentSearch
+from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, is_option
 from agentflow.core.scheduling.check_settings import with_alias
 from agentflow.core.scheduling.handles import Handle, MapHandle, item_ids
-from agentflow.core.scheduling.signatures import takes_keyword
-from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode
+from agentflow.core.scheduling.tasks import YIELDING_OPTIONS, Option, TaskNode, goes_to_function
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.ids import TaskId
@@ -86,12 +86,17 @@ class GivenOptions:
         self.keyword_args: dict[str, Any] = {}
         for word, value in words.items():
             if word not in OPTIONS:
+                if word == BATCH_SIZE and type(value) is Option:  # a map would have removed it
+                    raise InvalidConfig(
+                        "batch_size= is an option of map, imap and apply; a single call has no items to divide",
+                        field=word,
+                    )
                 self.keyword_args[word] = value
             elif word not in YIELDING_OPTIONS:
                 self.given[word] = value
             elif type(value) is Option:
                 self.given[word] = value.value
-            elif _goes_to(fn, word, words.get("kwargs")):
+            elif goes_to_function(fn, word, words.get("kwargs")):
                 self.keyword_args[word] = value
                 # Whichever cache the caller meant, the function is expected to be called.
                 if word == "cache" and value is False:
@@ -145,16 +150,18 @@ class GivenOptions:
             raise InvalidConfig(with_alias(error, word), **vars(error)) from None
 
 
+def options_of_map(words: dict[str, Any], fn: Any) -> GivenOptions:
+    """Return the keywords that apply to each task of a map. `batch_size=` belongs to the map as a whole."""
+    if is_option(fn, words):
+        words = {word: value for word, value in words.items() if word != BATCH_SIZE}
+    return GivenOptions(words, fn)
+
+
 def _own_copy(shared: TaskNode, task: TaskId) -> TaskNode:
     node = copy.copy(shared)
     node.id, node.name = task, task if shared.name == SHARED else shared.name
     node.resources, node.requires, node.metadata = shared.resources.copy(), shared.requires.copy(), {}
     return node
-
-
-def _goes_to(fn: Any, word: str, kwargs: Any) -> bool:
-    """Return whether a yielding option is an argument of the function, which `kwargs=` does not already give it."""
-    return fn is not None and not (isinstance(kwargs, Mapping) and word in kwargs) and takes_keyword(fn, word)
 
 
 class Tasks(Mapping[TaskId, TaskNode]):

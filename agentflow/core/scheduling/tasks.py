@@ -28,6 +28,7 @@ from agentflow.core.scheduling.check_settings import (
     real,
     refuse,
 )
+from agentflow.core.scheduling.signatures import takes_keyword
 from agentflow.errors import InvalidConfig
 from agentflow.ids import TaskId
 
@@ -290,6 +291,11 @@ YIELDING_OPTIONS: Final = frozenset(
 
 Every new option belongs here, because existing programs may pass that keyword to their functions.
 """
+
+
+def goes_to_function(fn: Any, word: str, kwargs: Any) -> bool:
+    """Return whether a yielding option is an argument of the function, which `kwargs=` does not already give it."""
+    return fn is not None and not (isinstance(kwargs, Mapping) and word in kwargs) and takes_keyword(fn, word)
 
 
 class TaskNode(msgspec.Struct):

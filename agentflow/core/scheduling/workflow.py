@@ -31,7 +31,7 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
 from agentflow.core.control.ranges import numbered_ids
 from agentflow.core.origin import Origin
-from agentflow.core.scheduling import formats
+from agentflow.core.scheduling import batch_sizes, formats
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import check_async
@@ -54,7 +54,14 @@ from agentflow.core.scheduling.handles import (
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
-from agentflow.core.scheduling.task_options import OPTIONS, GivenOptions, Tasks, ids_of, implemented_by
+from agentflow.core.scheduling.task_options import (
+    OPTIONS,
+    GivenOptions,
+    Tasks,
+    ids_of,
+    implemented_by,
+    options_of_map,
+)
 from agentflow.core.scheduling.tasks import (
     DEFAULT_DURATION_SECS,
     YIELDING_OPTIONS,
@@ -180,6 +187,9 @@ class Workflow(Viewable, SuggestsNames):
 
     None of their items starts before the whole source finishes.
     """
+
+    _batch_sizes: Mapping[TaskId, int] = MappingProxyType({})
+    """The `batch_size=` of each map that has one."""
 
     _unlisted: tuple[tuple[TaskId, ...], CallColumns] | None = None
     """The ids and calls of a map that was the workflow's first addition. They apply until `calls` is read."""
@@ -359,7 +369,22 @@ class Workflow(Viewable, SuggestsNames):
         self, fn: Callable[..., Any], items: Iterable[Any] | Handle, /, *args: Any, **words: Any
     ) -> MapHandle:
         """Implement `map`."""
-        options = GivenOptions(words, fn)
+        batch_size = batch_sizes.batch_size_of(fn, words)
+        options = options_of_map(words, fn)
+        if batch_size is not None and options.given.get("task_seed") is not None:
+            raise batch_sizes.seed_refusal()
+        handle = self._add_map(fn, items, args, options)
+        if batch_size is not None:
+            self._batch_sizes = {**self._batch_sizes, handle.id: batch_size}
+        return handle
+
+    def _add_map(
+        self,
+        fn: Callable[..., Any],
+        items: Iterable[Any] | Handle,
+        args: tuple[Any, ...],
+        options: GivenOptions,
+    ) -> MapHandle:
         if isinstance(items, HasOutput | RunOutput):
             items = replace_outputs(items, self._source)
         warn_if_meant_to_zip(fn, items, args)
@@ -408,6 +433,7 @@ class Workflow(Viewable, SuggestsNames):
         max_running: Any = None,
         task_seed: Any = None,
         executor: Any = None,
+        batch_size: Any = None,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle[Result_co]:
@@ -422,6 +448,12 @@ class Workflow(Viewable, SuggestsNames):
             The function to call with each item.
         items : iterable or handle
             The items, or the handle of a task that returns them.
+        batch_size : int, optional
+            Call the function with lists of up to this many items. It returns one result for each: a list, or an array,
+            Series or DataFrame with a row for each. Every item still has its own task, result, error and entry in the
+            cache, whereas `timeout`, `max_running`, `rate_limit`, `resources` and `locks` apply to calls. A call that has
+            used up its retries is halved until the failing items stand alone. A function that can take the keyword
+            receives it instead, unless the value is wrapped: `batch_size=af.Option(32)`.
         *args, **keyword_args, id, name, priority, ...
             As in `add`, the same for every item.
 

@@ -2,7 +2,7 @@
 
 Invariant: two results have the same key only if their calls have the same fingerprint and library settings, the values
 that they take have the same digests, and the tasks that they only wait for have not run in between. The ids and
-options of tasks do not count, except for the stream that `task_seed=` gives a call.
+options of tasks do not count, except for the stream that `task_seed=` gives a call, and whether it has `batch_size=`.
 
 Equal calls of one job that depend on equal calls are numbered, so that a hundred repetitions of a simulation stay a
 hundred results.
@@ -26,6 +26,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
+from agentflow.core.scheduling.batch_sizes import tasks_with_batch_size
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
@@ -52,6 +53,8 @@ _VERSIONS: Final = {
 RC_PARAMS: Final = "matplotlib.rcParams"
 SEED: Final = "task_seed="
 """Stands for that option among the `arguments` of a `CallKey`."""
+JOINT: Final = "batch_size="
+"""Likewise, and its bytes are part of the digest: `f(["ab"])[0]` is not `f("ab")`. The size makes no difference."""
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
@@ -437,6 +440,7 @@ class KeyMaker:
         opted_out = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
         numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
+        joint = tasks_with_batch_size(flow)
         sources = {task: source.id for task, source in flow.expansions.items()}
         given = calls_in(flow)  # reading `flow.calls` would dissolve the columns of a map
         listed = given if type(given) is CallColumns else map(flow.calls.get, ids)
@@ -468,6 +472,9 @@ class KeyMaker:
             if task in seeds:
                 seed = seeds[task].label
                 checksums[SEED] = zlib.crc32(seed)
+            elif task in joint:
+                seed = JOINT.encode()
+                checksums[JOINT] = 1
             digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
             calls[task] = CallKey(
                 digest=digest,

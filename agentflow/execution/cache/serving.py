@@ -79,6 +79,8 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
     """Return the checks of those attempts whose results may be stored in a cache, or reused."""
     if not (table.cache or table.hints):
         return {}
+    if rows := orders[0].rows:
+        return _joint_checks(rows, table)
     found = {}
     shared: dict[int, Checks] = {}  # so that a batch sends those of a map to its process once
     for attempt, kind, at in zip(*columns_of(orders, "attempt", "kind", "call"), strict=True):
@@ -94,6 +96,16 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
                 shared[key] = Checks([], hints, is_cached=False, may_opt_out=may_opt_out)
             found[attempt] = shared[key]
     return found
+
+
+def _joint_checks(rows: Sequence[Order], table: CallTable) -> dict[AttemptId, Checks]:
+    """Return the checks of the attempt that carries these rows, which have to cover the code in all their items."""
+    distinct = list({id(checks): checks for checks in checks_of(rows, table).values()}.values())
+    if len(distinct) > 1:
+        ambient = [each for checks in distinct for each in checks.ambient]
+        hints = [each for checks in distinct for each in checks.hints]
+        distinct = [Checks(ambient, hints, is_cached=any(checks.is_cached for checks in distinct))]
+    return {rows[0].attempt: distinct[0]} if distinct else {}
 
 
 def for_copies(checks: Mapping[AttemptId, Checks]) -> dict[AttemptId, Checks]:
@@ -587,7 +599,10 @@ def _unstored_receipt(entry: Entry, reason: str, stale_reason: str) -> Receipt:
 def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
     is_chunk = code.is_chunk and type(value) is not Written
     is_none = all(item is None for item in value) if is_chunk else value is None
-    if is_none and not any(fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts):
+    is_for_effect = is_none and not findings.is_among_values
+    if is_for_effect and not any(
+        fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts
+    ):
         return NONE_REASON
     is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
     return findings.randomness if is_random else ""

@@ -15,12 +15,20 @@ from types import FunctionType
 from typing import Final, NotRequired, TypedDict
 
 from agentflow.core.scheduling import Call, Workflow
+from agentflow.core.scheduling.batch_sizes import tasks_with_batch_size
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import WITHOUT_CODE, Fingerprint, Fingerprinter, Mark
-from agentflow.execution.cache.keys import CallDigests, CallKey, combine_digests, digest_of, number_inputs
+from agentflow.execution.cache.keys import (
+    JOINT,
+    CallDigests,
+    CallKey,
+    combine_digests,
+    digest_of,
+    number_inputs,
+)
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
@@ -205,6 +213,7 @@ class _Keys:
         sources = {task: source.id for task, source in flow.expansions.items()}
         digests, calls = CallDigests(), dict[TaskId, CallKey]()
         ids, dependencies, _ = flow.parts()
+        joint = tasks_with_batch_size(flow)
         for task, before in zip(ids, dependencies, strict=True):
             if task in flow.sources or (call := call_of(task)) is None:
                 continue
@@ -216,7 +225,7 @@ class _Keys:
             # A mark includes the ids of the inputs. The call can be hashed without them if it is still as it was marked.
             if call.has_handles and fingerprinter.data_digest(call) == found.data:
                 found = found._replace(data=fingerprinter.data_digest(unnamed) or found.data)
-            seed = marks.get("seeds", {}).get(task, b"")
+            seed = JOINT.encode() if task in joint else marks.get("seeds", {}).get(task, b"")
             digest, after = digests.add(task, found, takes, before, sources.get(task), seed)
             calls[task] = CallKey(digest, takes=takes, after=after)
         for task, _, rule in in_order(flow):

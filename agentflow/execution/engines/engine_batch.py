@@ -157,6 +157,8 @@ class EngineBatch(EngineCall):
         self.runs_alone = len(orders) == 1 and self._deaths.get(first.task, 0) >= SUSPECT_DEATHS
         if cache is not None:
             cache = msgspec.structs.replace(cache, keys=Serving(calls.objects, orders, table).keys())
+        # The results of a joint call are divided here.
+        may_leave_values = calls.objects.holds_engine_values and not first.rows
         job = EngineJob(
             orders=msgspec.msgpack.encode(orders),
             calls=packer.pack(self._context()),
@@ -172,7 +174,7 @@ class EngineBatch(EngineCall):
             capture=capture,
             speed=calls.speed() or 1.0,
             max_bytes=calls.max_result_bytes,
-            leaves_values=calls.objects.holds_engine_values and not _is_last_recomputation(orders, table),
+            leaves_values=may_leave_values and not _is_last_recomputation(orders, table),
             is_copied=adapter.copies_values and len(orders) == 1,
         )
         self.has_begun, self._inputs = False, [*packer.load.inputs, *packer.futures]

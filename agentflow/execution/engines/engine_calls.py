@@ -16,6 +16,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.joint_orders import rows_in
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
@@ -189,7 +190,10 @@ class Packer:
 
     def add(self, orders: Sequence[Order]) -> None:
         """Take orders for as long as they belong in one job. Raise the error of the first, if it cannot be sent."""
-        futures = checked_futures(self._table, orders[0].call)
+        rows = rows_in(orders[:1])
+        futures = list(
+            dict.fromkeys(future for row in rows for future in checked_futures(self._table, row.call))
+        )
         self.futures = [each for each in futures if self._adapter.has_future(each.future)]
         # Another future would delay the job, draw its data to the job's worker, or fail with it.
         with pickled_by_name(self.futures):
@@ -197,7 +201,8 @@ class Packer:
 
     def _add_fitting(self, orders: Sequence[Order]) -> None:
         made_here = {order.attempt for order in orders}
-        self._add(orders[0], made_here)
+        for row in rows_in(orders[:1]):
+            self._add(row, made_here)
         self.count, self.load.limit_bytes = 1, self.load.size_bytes + JOINED_BYTES
         for order in islice(orders, 1, None):
             sizes = [

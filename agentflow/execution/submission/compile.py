@@ -22,10 +22,11 @@ from typing import Any
 import msgspec
 
 from agentflow._util.text import shorten
-from agentflow.core.control.commands import Cap, Grown, Rate, RetryDelay, Share, SubmitRun, TaskOptions
+from agentflow.core.control.commands import Cap, Grown, Joint, Rate, RetryDelay, Share, SubmitRun, TaskOptions
 from agentflow.core.control.rules import RULES
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Workflow
+from agentflow.core.scheduling.batch_sizes import batch_sizes_in, seed_refusal, tasks_with_batch_size
 from agentflow.core.scheduling.call_columns import CallColumns, ItemPositions
 from agentflow.core.scheduling.call_limits import check_async, function_name, is_waiting, parse_rate
 from agentflow.core.scheduling.check_graph import link
@@ -45,6 +46,7 @@ from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.execution.submission.joint_options import with_joints
 from agentflow.execution.submission.stored_flow import SentHandles, by_columns, pack_flow
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import TaskSeeds, seeds_of
@@ -438,6 +440,8 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
         # A map over another task's result is represented by its expander.
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
+    if batch_sizes_in(flow):
+        graph = with_joints(graph, _joint_maps(flow, position))
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
@@ -448,6 +452,18 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     if len(calls) == 1 and lent:
         table.snapshot_secs = THREAD_TIME() - began
     return graph, table
+
+
+def _joint_maps(flow: Workflow, position: Mapping[TaskId, int]) -> dict[Joint, Sequence[int]]:
+    """Return the positions of the calls of each map with `batch_size=`."""
+    if (seeds := seeds_of(flow)) and not tasks_with_batch_size(flow).isdisjoint(seeds):
+        raise seed_refusal()  # the seed was set on a node, or read from data
+    found: dict[Joint, Sequence[int]] = {}
+    for stem, size in batch_sizes_in(flow).items():
+        handle = flow.maps[stem]
+        tasks = item_ids(handle) if handle.static else [stem + ITEMS_SUFFIX]
+        found[Joint(stem, size)] = [position[task] for task in tasks]
+    return found
 
 
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:

@@ -16,9 +16,12 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any, TypeAlias, cast
+
+import msgspec
 
 from agentflow.core.control.commands import TaskKind
+from agentflow.core.nodes.joint_orders import rows_in
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
@@ -28,6 +31,7 @@ from agentflow.execution.cache.values import CachedValue, Loader, is_evicted
 from agentflow.execution.engines.table_futures import checked_futures, with_values
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.joint_calls import JointCall
 from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
 from agentflow.execution.worker.lazy_arguments import copy_call
@@ -90,7 +94,7 @@ class ArgumentBinder:
         calls = table.calls
         with_mutable_arguments = table.lent
         positions = calls_of(orders)
-        all_need_resolving = bool(table.with_futures or table.snapshot_secs)
+        all_need_resolving = bool(table.with_futures or table.snapshot_secs) or orders[0].is_joint
         none_needs_resolving = not (all_need_resolving or with_mutable_arguments or orders[0].inputs)
         if none_needs_resolving and type(calls) is CallColumns and type(positions) is range:
             return _column_binder(calls[positions.start : positions.stop])
@@ -133,8 +137,10 @@ class ArgumentBinder:
 
         With `copies`, they are private copies. Otherwise the caller may only read or pickle them.
         """
-        if table.with_futures and checked_futures(table, order.call) and copies:
-            call = with_values(call)  # replaces the futures of Dask or Ray that the user has passed
+        if order.is_joint:
+            return self._resolve_joint(order, table, refer, copies=copies)
+        if table.with_futures:
+            call = _with_futures_checked(table, order, call, has_values=copies)
         copy_hints = table.lent.get(order.call)  # None if all that was submitted is immutable
         if not call.has_handles:
             if copy_hints is None or not copies:
@@ -145,10 +151,7 @@ class ArgumentBinder:
         if order.kind is CALL:
             args = tuple(map(inputs.fill, call.args))
         else:
-            # An item of a dynamic map gets its first argument from its first input: one item of it, or all of it.
-            position, attempt = order.inputs[0]
-            item = order.item if order.kind is ITEM else None
-            args = (inputs.read(position, attempt, item), *map(inputs.fill, call.args[1:]))
+            args = (inputs.item_of(order), *map(inputs.fill, call.args[1:]))
         kwargs = {name: inputs.fill(value) for name, value in call.kwargs.items()} if call.kwargs else {}
         is_all_immutable = copy_hints is None and not loan.known
         if not copies or is_all_immutable:
@@ -156,6 +159,43 @@ class ArgumentBinder:
         if copy_hints is None:
             loan.own(call.fn)  # the function needs no copy
         return copy_call(loan, call.fn, args, kwargs)
+
+    def _resolve_joint(
+        self, order: Order, table: CallTable, refer: Refer | None, *, copies: bool
+    ) -> tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]:
+        """Do `resolve` for a task with `batch_size=`. The first argument is the list of its rows' items."""
+        rows = rows_in([order])
+        calls = cast("list[Call]", [table.calls[row.call] for row in rows])
+        if table.with_futures:
+            calls = [
+                _with_futures_checked(table, row, call, has_values=copies)
+                for row, call in zip(rows, calls, strict=True)
+            ]
+        copy_hints = {id(hints): hints for row in rows if (hints := table.lent.get(row.call)) is not None}
+        loan = Loan(tuple(copy_hints.values()))
+        inputs = _Inputs(self._objects, self._loader, self._make_missing, order, table, loan, None, refer)
+        items = []
+        for row, call in zip(rows, calls, strict=True):
+            if row.kind is not CALL:
+                items.append(inputs.item_of(row))
+            else:
+                items.append(inputs.fill(call.args[0]) if call.has_handles else call.args[0])
+        # All rows have the same function and further arguments.
+        fn, (_, *constants), kwargs, has_handles, _ = msgspec.structs.astuple(calls[0])
+        if has_handles:
+            constants = list(map(inputs.fill, constants))
+            kwargs = {name: inputs.fill(value) for name, value in kwargs.items()}
+        args = (items, *constants)
+        if copies and (copy_hints or loan.known):
+            if order.call not in table.lent:
+                loan.own(fn)  # the function needs no copy
+            fn, args, kwargs = copy_call(loan, fn, args, kwargs)
+        return JointCall(fn, is_for_one_task=not order.rows), args, kwargs
+
+
+def _with_futures_checked(table: CallTable, order: Order, call: Call, *, has_values: bool) -> Call:
+    """Check the futures of Dask or Ray that the user has passed, and with `has_values` replace them by their values."""
+    return with_values(call) if checked_futures(table, order.call) and has_values else call
 
 
 @dataclass(eq=False, slots=True)
@@ -199,6 +239,11 @@ class _Inputs:
         if type(argument) in IMMUTABLE or isinstance(self.loan.hint_for(argument), CopyLayout):
             return argument  # plain data holds no handles, and may be long
         return substitute(argument, self.lookup)
+
+    def item_of(self, order: Order) -> Any:
+        """Return the first argument of a dynamic map's task, from its first input: one item of that, or all of it."""
+        position, attempt = order.inputs[0]
+        return self.read(position, attempt, order.item if order.kind is ITEM else None)
 
     def lookup(self, handle: TaskHandle | MapHandle) -> Any:
         """Return the value that replaces a handle."""

@@ -16,15 +16,19 @@ from itertools import compress
 from operator import sub
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
 from agentflow.core.control.commands import (
     BATCH_LOST,
     CALLS,
     Completion,
+    Ended,
     ErrorReport,
     Grown,
     Settlement,
     TaskKind,
 )
+from agentflow.core.nodes.joint_orders import JointCompletion, rows_in
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.nodes.order_range import part_of
 from agentflow.core.scheduling import Workflow
@@ -45,9 +49,11 @@ from agentflow.execution.cache.values import CachedValue, put_hit
 from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.submission.compile import CallTable, compile_growth, is_worth_retrying
+from agentflow.execution.submission.joint_calls import is_of_whole_call
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.execution.worker.failures import LatestFailure, report_of, shorten, without_frames
+from agentflow.execution.worker.joint_results import as_small, outcomes_of_rows
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.timeouts import CallTimedOut
@@ -58,8 +64,9 @@ from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.engine_values import ON_ENGINE
 from agentflow.objects.lending import Result, StoredValue
 from agentflow.objects.sizes import size_bytes
-from agentflow.objects.small_pickles import values_of
+from agentflow.objects.small_pickles import Snapshots, values_of
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
+from agentflow.serialization.sent_classes import reading_inputs
 
 CALL = TaskKind.CALL
 EXPAND = TaskKind.EXPAND
@@ -147,6 +154,8 @@ class Completer:
         stdout = outcome.stdout
         if stdout:
             stdout = sendable(stdout)
+        if error is None and order.rows:
+            return self._store_rows(order, outcome, stdout, keep, pending)
         if error is None:
             return self._store(order, outcome, stdout, keep, pending)
         if isinstance(error, OrderReturned):
@@ -178,6 +187,8 @@ class Completer:
     ) -> Completion:
         """Store the exception of a task that has failed, for `result()` to raise."""
         report = report_of(error, retry=self._worth_retrying(order, error))
+        if order.rows and is_of_whole_call(error):
+            report = msgspec.structs.replace(report, is_of_whole_call=True)
         if keep and not isinstance(error, StoreUnavailable):
             with contextlib.suppress(StorageFailed):  # the report still has the type, message and traceback
                 if self._is_store_shared:  # its readers are other processes, which cannot get the variables
@@ -185,7 +196,8 @@ class Completer:
                 else:
                     raised = self._latest_failure.record(order, error)
                 # Stored without a copy, since readers only raise it.
-                self._objects.put(("error", order.attempt), StoredValue(raised))
+                for row in rows_in([order]):
+                    self._objects.put(("error", row.attempt), StoredValue(raised))
         return Completion(
             order.attempt,
             Settlement.FAILED,
@@ -318,6 +330,48 @@ class Completer:
             is_cached=kind is CachedValue,
         )
 
+    def _store_rows(
+        self, carrier: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingEntries | None
+    ) -> Completion:
+        """Store each result of a joint call as that of its own task."""
+        values, findings = outcome.value if type(outcome.value) is Observed else (outcome.value, None)
+        outcome.value = None
+        if type(values) is TemporaryValue:  # a process has written the list to a file
+            with reading_inputs(self._tables.get(carrier).classes):
+                values = values.read()
+        outcomes = outcomes_of_rows(outcome, values, findings)
+        del values  # the store copies a result that has any other reference
+        of_rows = self._store_rows_together(carrier, outcomes, pending) if keep else None
+        if of_rows is None:
+            of_rows = [
+                self.complete(row, own, keep=keep, pending=pending)
+                for row, own in zip(carrier.rows, outcomes, strict=True)
+            ]
+        return JointCompletion(
+            carrier.attempt,
+            COMPLETED,
+            outcome.started,
+            outcome.finished,
+            outcome.cpu_s,
+            stdout=stdout,
+            peak_bytes=outcome.peak_bytes,
+            warnings=outcome.warnings,
+            of_rows=tuple(of_rows),
+        )
+
+    def _store_rows_together(
+        self, carrier: Order, outcomes: list[CallOutcome], pending: PendingEntries | None
+    ) -> list[Ended] | None:
+        """Do `store_small` for the rows of a joint call if possible, and return their completions."""
+        if not self.groups_small():
+            return None
+        snapshots = Snapshots(is_sent=False, constants=self._tables.get(carrier).constants())
+        small = as_small(carrier.rows, outcomes, snapshots)
+        if small is None:
+            return None
+        stored_sizes = self.store_small(carrier.rows, small, pending)
+        return None if stored_sizes is None else small.completions(stored_sizes)
+
     def _compile_returned(self, order: Order, flow: Workflow) -> tuple[Grown, CallTable]:
         """Compile a workflow that a task has returned, with the settings and the cache of its run."""
         parent = self._tables.get(order)
@@ -396,7 +450,7 @@ class Completer:
         return self._objects.groups_small and all_fit_limit
 
     def store_small(
-        self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingEntries
+        self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingEntries | None
     ) -> Sequence[int] | None:
         """Store small results of a batch, also in their run's cache, and return their sizes in the store.
 
@@ -411,6 +465,7 @@ class Completer:
         if self._tables.has_seen_cache:
             table = self._tables.get(orders[0])
             if table.cache is not None:
+                assert pending is not None, "only a simulation has none, and no cache either"
                 serving = Serving(self._objects, part_of(orders, small.attempts), table)
                 durations = map(sub, small.finished, small.started)
                 serving.record_all(values_of(small.snapshots), durations, small.findings, pending)

@@ -95,7 +95,7 @@ class _WaitGraph:
             self._waiting.setdefault(tables.live[attempt].run.id, []).append(attempt)
         self._capped: dict[tuple[RunId, str | None], list[AttemptId]] = {}
         for attempt, live in tables.live.singles.items():
-            if cap := live.run.option(live.task).cap:
+            if cap := live.limits.cap:
                 self._capped.setdefault((live.run.id, cap.function), []).append(attempt)
 
     def awaited_runs(self, holder: AttemptId, awaited: RunId) -> list[RunState]:

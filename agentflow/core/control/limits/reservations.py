@@ -135,7 +135,7 @@ def _holders_of(tables: Tables, demand: Demand) -> list[AttemptId]:
     lacking = set() if has_room else {name for name, _ in demand.resources}
     if capped or lacking:
         for attempt, live in tables.live.singles.items():
-            options = live.run.option(live.task)
+            options = live.limits
             has_resource = not lacking.isdisjoint(dict(options.resources)) and live.worker.meets(demand)
             if has_resource or (options.cap and options.cap.function == capped):
                 holders.append(attempt)

@@ -83,7 +83,7 @@ class ReservedResources:
     def _holders(self, worker: WorkerState) -> list[Live]:
         """Return the attempts that have some of the resources that are reserved on a worker."""
         running = [live for live in self._tables.live.singles.values() if live.worker is worker]
-        return [live for live in running if self.is_reserved(worker, live.run.option(live.task).resources)]
+        return [live for live in running if self.is_reserved(worker, live.limits.resources)]
 
 
 def _free_share(worker: WorkerState, demand: Demand) -> float:

@@ -15,6 +15,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.numeric import number
+from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, checked_size
 from agentflow.core.scheduling.check_settings import brief, check_fields, hint, nearest, refuse
 from agentflow.core.scheduling.formats.read_tasks import CALL, TaskEntry, entries_of, field_of, name_in
 from agentflow.core.scheduling.handles import (
@@ -26,6 +27,7 @@ from agentflow.core.scheduling.handles import (
     WorkflowLike,
     call_of,
     find_handles,
+    item_ids,
 )
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
@@ -73,10 +75,11 @@ def packed_arguments(call: Call) -> dict[str, Any]:
 
 def map_entry(handle: MapHandle, flow: WorkflowLike) -> dict[str, Any]:
     """Return a map as data."""
+    size = {BATCH_SIZE: flow._batch_sizes[handle.id]} if handle.id in flow._batch_sizes else {}
     if not handle.static:
         waits = {"waits": True} if handle.id in flow._barriers else {}
-        return {"id": handle.id, "over": pack(handle.source), **waits}
-    written: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle]}
+        return {"id": handle.id, "over": pack(handle.source), **waits, **size}
+    written: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle], **size}
     # An empty map adds no dependency to the tasks that take it.
     if not handle.items and flow.is_used(handle):
         written["used"] = True
@@ -153,6 +156,31 @@ def fill(flow: WorkflowLike, entries: Iterable[TaskEntry], maps: Iterable[Any], 
             ) from error.__cause__
         if call.has_handles:
             _wait_for_arguments(flow.tasks[task], call)
+    for stem in flow._batch_sizes:
+        _check_shared_call(flow, flow.maps[stem])
+
+
+def _check_shared_call(flow: WorkflowLike, handle: MapHandle) -> None:
+    """Reject a map with `batch_size` whose calls differ in more than their first argument. One call stands for several."""
+    common = None
+    for task in item_ids(handle) if handle.static else [handle.id]:
+        call = flow.calls.get(task)
+        own = pack([call.fn, call.args[1:], call.kwargs]) if call and call.args else None
+        common = common or own
+        if own is None or not _is_same(own, common):
+            raise InvalidConfig(
+                f"the map {handle.id!r} has a batch_size, so its tasks must call one function with an item as the first "
+                f"argument, and otherwise the same arguments; {task!r} does not",
+                field="maps",
+                task=task,
+            )
+
+
+def _is_same(first: Any, second: Any) -> bool:
+    try:
+        return bool(first == second)
+    except ValueError:  # two arrays compare element by element, unless they are one object
+        return False
 
 
 def _check_fields(data: Mapping[str, Any]) -> None:
@@ -223,9 +251,11 @@ def _restore_map(flow: WorkflowLike, entry: Mapping[str, Any], functions: Functi
             f"a map must be a dict with an 'id', and 'items' or 'over', not {brief(entry)}", field="maps"
         )
     stem = entry["id"]
-    check_fields(f"map {stem!r}", entry, ("id", "items", "over", "used", "waits"), field="maps")
+    check_fields(f"map {stem!r}", entry, ("id", "items", "over", "used", "waits", BATCH_SIZE), field="maps")
     if stem in flow.maps:
         raise DuplicateTask(f"there are two maps {stem!r}", task=stem)
+    if entry.get(BATCH_SIZE) is not None:
+        flow._batch_sizes = {**flow._batch_sizes, stem: checked_size(entry[BATCH_SIZE])}
     if "over" in entry:
         source = unpack(entry["over"], flow, functions)
         flow.expansions[stem] = source

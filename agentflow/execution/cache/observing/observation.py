@@ -33,6 +33,7 @@ from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, by
 from agentflow.execution.cache.observing.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.global_state.numpy_generator import NUMPY
+from agentflow.execution.submission.joint_calls import items_and_constants
 from agentflow.executors.base import THREAD_TIME
 from agentflow.introspection.clock import word_for_now
 
@@ -69,6 +70,10 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     randomness: str = ""
     has_chart: bool = False
     """Whether the call made or saved a figure, and so depends on Matplotlib's settings."""
+    facts_of_rows: tuple[tuple[Fact, ...], ...] = ()
+    """For a joint call, the further facts on which each single row depends; see `row_facts`."""
+    is_among_values: bool = False
+    """For a row of a joint call, whether any of that call's results is not None."""
 
 
 class Observed(NamedTuple):
@@ -230,7 +235,7 @@ class Observation:
         code = self._code = batch.prepare(hints, self.is_cached)
         reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
         self.uncacheable_reason = reason or code.uncacheable_reason
-        arguments = leaves((*call.args, *call.keywords.values()))
+        arguments = leaves(items_and_constants(call))
         # The others are not kept, since the call may free the items of a list.
         self._arguments = [each for each in arguments if issubclass(type(each), (str, PurePath))]
         unhooked = code.unhooked

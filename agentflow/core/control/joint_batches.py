@@ -1,0 +1,68 @@
+"""Chooses the tasks of a map with `batch_size=` that share a call.
+
+A *joint* batch is a batch whose tasks are not called one after another: its function gets all their items at once. Each
+task is a *row* of that call, and still has an attempt, a result and an error of its own. The first attempt *carries* the
+others. Only it holds the resources, locks, permits and shared slot, so that all limits apply to calls.
+
+The rows of a map have lanes of their own, so a batch is the next tasks of one lane. Rows that become ready one by one, as
+other tasks produce their items, wait there until they fill a batch. For the batches that fail, see `halving`.
+"""
+
+from __future__ import annotations
+
+from agentflow.core.control.added_tasks import origin_of
+from agentflow.core.control.demand import Demand
+from agentflow.core.control.heads import Head
+from agentflow.core.control.lanes import Ticket
+from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.control.tables import Tables
+
+
+def serve_rows(tables: Tables, head: Head) -> list[Ticket]:
+    """Remove the tasks that share the call of one that has just left its lane, and return their tickets."""
+    first, demand, lane = head
+    assert demand.joint is not None, "only such a map has rows"
+    tickets: list[Ticket] = []
+    while 1 + len(tickets) < demand.joint.size:
+        ticket = lane.first()
+        if (
+            ticket is None
+            or ticket.run is not first.run
+            or not _may_share_call(first.run, first.task, ticket.task)
+        ):
+            break
+        tables.queue.serve(Head(ticket, demand, lane))
+        tickets.append(ticket)
+    return tickets
+
+
+def _may_share_call(run: RunState, first: int, task: int) -> bool:
+    return _are_of_one_map(run, first, task) and run.half_of.get(first) == run.half_of.get(task)
+
+
+def _are_of_one_map(run: RunState, first: int, task: int) -> bool:
+    """Return whether two tasks have the same function, options and constant arguments."""
+    if run.option_of[first] != run.option_of[task] and run.option(first) != run.option(task):
+        return False
+    # The workflows that tasks return may each have a map of this name.
+    return not run.within or origin_of(run, first) == origin_of(run, task)
+
+
+def waits_for_rows(tables: Tables, demand: Demand) -> bool:
+    """Return whether the queued rows of a demand or demand class are too few for a call, and more are to come."""
+    joint = demand.joint
+    if joint is None or not joint.waits_to_fill:
+        return False
+    lanes = tables.queue.lanes_of_map(joint)
+    if sum(lane.size for lane in lanes) >= joint.size:
+        return False
+    # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
+    tickets = [ticket for lane in lanes for ticket in lane.tickets_with_tasks()]
+    one_of_each = {(each.run.id, origin_of(each.run, each.task)): each for each in tickets}
+    return all(_has_pending_row(each.run, each.task) for each in one_of_each.values())
+
+
+def _has_pending_row(run: RunState, task: int) -> bool:
+    # The rows of a map are adjacent, so only the nearest pending task on each side can tell.
+    nearest = run.state.find(StateCode.PENDING, task), run.state.rfind(StateCode.PENDING, 0, task)
+    return any(other >= 0 and _are_of_one_map(run, task, other) for other in nearest)

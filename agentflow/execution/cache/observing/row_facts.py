@@ -1,0 +1,66 @@
+"""Finds the files of a joint call that concern only one of its rows, so that a change outdates no other row.
+
+A call is observed as a whole. A file belongs to the rows whose items name it, and any other to all rows. In doubt it belongs
+to all: if the code or a constant argument names it too, or if the call reads other files in its folder, as one does that
+compares each item with a reference image or with all the others.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from agentflow.execution.cache.observing.facts import Aspect, Fact
+from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.cache.observing.paths import file_names
+
+
+def with_facts_of_rows(findings: Findings, call: functools.partial[Any], hints: Sequence[Hints]) -> Findings:
+    """Move some of the `facts` of a joint call to its `facts_of_rows`."""
+    items, *constants = call.args
+    named_for_all = [
+        *file_names((*constants, *call.keywords.values())),
+        *(name for hint in hints for name in hint.names),
+    ]
+    rows_by_file = _rows_by_file(items, ignored=set(map(os.path.basename, named_for_all)))
+    common: list[Fact] = []
+    of_rows: list[list[Fact]] = [[] for _ in items]
+    for fact in findings.facts:
+        rows = rows_by_file.get(os.path.basename(os.fsdecode(fact.path)), [])
+        own = [row for row, name in rows if _may_mean(name, os.fsdecode(fact.path))]
+        for row in own:
+            of_rows[row].append(fact)
+        if not own:
+            common.append(fact)
+    folders = {os.path.dirname(fact.path) for facts in of_rows for fact in facts}
+    if not folders or not folders.isdisjoint(_folders_read(common)):
+        return findings
+    return replace(findings, facts=tuple(common), facts_of_rows=tuple(map(tuple, of_rows)))
+
+
+def _rows_by_file(items: Sequence[Any], ignored: set[str]) -> dict[str, list[tuple[int, str]]]:
+    """Return the rows that name a file, each with that name, by the name's last part."""
+    found: dict[str, list[tuple[int, str]]] = defaultdict(list)
+    for row, item in enumerate(items):
+        for name in dict.fromkeys(file_names([item])):
+            if (last_part := os.path.basename(name)) not in ignored:
+                found[last_part].append((row, name))
+    return found
+
+
+def _may_mean(name: str, path: str) -> bool:
+    """Return whether a name stands for a path, in the working directory or in a folder that the function prepends."""
+    return path == os.path.abspath(name) or path.endswith(os.sep + os.path.normpath(name))
+
+
+def _folders_read(facts: Iterable[Fact]) -> set[bytes]:
+    """Return the folders that were listed, or in which files were read."""
+    listed = {fact.path for fact in facts if fact.aspect is Aspect.NAMES}
+    read = (Aspect.CONTENTS, Aspect.METADATA, Aspect.MATCHES)
+    return listed | {os.path.dirname(fact.path) for fact in facts if fact.aspect in read}
