@@ -5,6 +5,6 @@
 - `results` reads values. `task_errors` and `root_causes` build the error for a task without one, and
   `process_errors` its note if only calls in a process raise it. `raised_errors` reads what its function raised.
 - `completion` and `like_futures` wait for several runs, and `task_waits` is a task's wait for a part of one.
-- `task_output` shows what tasks print to the code that waits for them.
+- `task_output` shows what tasks print to the code that waits for them. `failing_jobs` warns of errors that retries hide.
 - `unattended` reports dropped calls, unread failures, and the runs that an error or an interrupt leaves behind.
 """

@@ -8,6 +8,7 @@ import logging
 import math
 import secrets
 import threading
+import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from typing import Any, Final, NamedTuple, TypeVar
@@ -30,6 +31,7 @@ from agentflow.cluster.freeing.retention import (
     side_keys,
 )
 from agentflow.cluster.freeing.spare_results import SpareResults
+from agentflow.cluster.runs.failing_jobs import FailingJob
 from agentflow.cluster.runs.results import COMPLETED, wait_for
 from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
@@ -154,6 +156,8 @@ class RunManager:
         self.registry = RunRegistry() if retention is None else retention.registry
         self._shortage = SlotShortage(backend)
         self._spare = SpareResults()
+        self._failing: weakref.WeakKeyDictionary[Repeats, FailingJob] = weakref.WeakKeyDictionary()
+        """For each job of several runs. Its `Repeats` identifies it."""
         self.lost_writes = LostWrites()
         self._shared_globals = SharedGlobals(
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
@@ -221,6 +225,9 @@ class RunManager:
             tick=tick,
             plan=plan,
             observes=is_reusable and repeats is None,
+            failing=None
+            if repeats is None
+            else self._failing.setdefault(repeats, FailingJob(has_parts=True)),
         )
         submit = functools.partial(self._submit, request, key)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
@@ -284,6 +291,7 @@ class RunManager:
         progress.definitions = code.definitions
         progress.placements = table.placements
         progress.watch = watch
+        progress.failing = request.failing
         if request.plan is not None:
             progress.cache_hits = {attempt: hit.receipt.created for attempt, hit in found.hits.items()}
 
@@ -912,6 +920,8 @@ class _Request(NamedTuple):
     """The cache's keys and hits, if the cluster has a cache."""
     observes: bool
     """Whether calls that may use files are observed, so that a later `reuse=` can tell whether those have changed."""
+    failing: FailingJob | None
+    """That of the job of which it is a part."""
 
 
 class _Code(NamedTuple):

@@ -77,6 +77,11 @@ class LiveAttempts(Mapping[AttemptId, Live]):
         records = chain((first for first, _ in self.ranges.values()), self.singles.values())
         return next(live.run for live in records if live.batch == batch)
 
+    def firsts(self) -> Iterator[tuple[AttemptId, Live]]:
+        """Yield the `singles` and the first attempt of each range, in any order. A range has one run and one function."""
+        yield from self.singles.items()
+        yield from ((start, first) for start, (first, _) in self.ranges.items())
+
     def size_from(self, attempt: AttemptId) -> int:
         """Return the size of the range that begins with an attempt, or 0."""
         return self.ranges[attempt][1] if attempt in self.ranges else 0

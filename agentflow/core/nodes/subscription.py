@@ -83,7 +83,7 @@ class Subscription:
         watched.known += len(new.added)
         if not new.done:
             self._confirmed[update.run] = watched
-        has_news = new.tasks or new.added or new.done or new.printed
+        has_news = new.tasks or new.added or new.done or new.printed or new.failing
         return Answer(watched.token, new, final=new.done) if has_news else None
 
     def _pop(self, run: RunId) -> _Watched | None:

@@ -5,6 +5,7 @@ import random
 import pytest
 
 import agentflow as af
+from agentflow.core.control.attempts import LiveAttempts
 from agentflow.core.control.commands import SubmitRun, TaskOptions
 from agentflow.core.control.runs import start_run
 from agentflow.core.nodes.leadership import RunFollowers
@@ -36,7 +37,7 @@ class World:
         if not run.done:
             run.changes.append(len(run.changes))
             run.left -= 1
-            self.leader.notify([run])
+            self.leader.notify([run], LiveAttempts())
             self.flush()
 
     def renew(self):
