@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from enum import StrEnum, auto
 from math import inf
 from typing import Final, NamedTuple
@@ -33,6 +33,7 @@ class Reason(StrEnum):
     SLOTS = auto()
     RATE_LIMIT = auto()
     MAX_RUNNING = auto()
+    RETRY_AFTER = auto()
     LOCK = auto()
     RESOURCE = auto()
     BACKOFF = auto()
@@ -48,6 +49,7 @@ _TEXTS: Final = {
     Reason.SLOTS: "a free slot",
     Reason.RATE_LIMIT: "the rate limit of {detail}",
     Reason.MAX_RUNNING: "max_running= of {detail}",
+    Reason.RETRY_AFTER: "the Retry-After of {detail}",
     Reason.LOCK: "the lock {detail}",
     Reason.RESOURCE: "{detail}",
     Reason.BACKOFF: "the next attempt",
@@ -102,6 +104,8 @@ class Past(NamedTuple):
     time: float
     call_starts: Mapping[tuple[str, float], Sequence[float]]
     """When rate-limited calls started, in order, by the function and period of their limit."""
+    paused: Container[str] = ()
+    """The functions that were obeying a `Retry-After`."""
 
     def used_up_since(self, rate: Rate) -> float:
         """Return the start of the oldest call in a rate limit's period; `inf` if the limit allows more calls."""
@@ -181,6 +185,8 @@ class Moment:
         """Return why the masters have not given such tasks to a worker."""
         if not self._has_leader:
             return Cause(Reason.NO_LEADER)
+        if options.function in (self._plane.pauses.of if self._past is None else self._past.paused):
+            return Cause(Reason.RETRY_AFTER, _short(options.function))
         room, limits = self._room(run, options), self._limits(options)
         # A worker that registers again forgets its earlier life, so in the past a limit is the likelier cause.
         if not room.has_workers and (self._past is None or not limits):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from heapq import nlargest
 from itertools import chain, pairwise
 from typing import Final
@@ -16,6 +16,7 @@ from agentflow.backends.waiting.passages import Passage, passages_of
 from agentflow.backends.waiting.present import Account
 from agentflow.backends.waiting.steps import Step
 from agentflow.core.control.demand import Demand, demand_of
+from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
 from agentflow.ids import AttemptId
 
@@ -65,13 +66,14 @@ def stretches(
     # Calls that ended before the submission still count against a rate limit.
     longest_period = max((each.rate.period for each in run.options if each.rate), default=0.0)
     passages = list(passages_of(account, start - longest_period, end))
-    demands = list(map(demand_of, run.options))
+    pauses = _pauses(account.plane, run)
+    demands = [demand_of(options, separated=pauses) for options in run.options]
     alike: defaultdict[Demand, list[Passage]] = defaultdict(list)
     for each in passages:
         if each.run.id == run.id:
             alike[demands[run.option_of[each.task]]].append(each)
     slots = _slots(passages)
-    changes = {*chain.from_iterable(leaderless)}
+    changes = {*chain.from_iterable(leaderless), *chain.from_iterable(pauses.values())}
     changes.update(*[each.drain_times for each in account.plane.workers.values()])
     changes.update(*[(each.assigned, each.started, each.freed) for each in slots])
     changes.update(
@@ -79,7 +81,7 @@ def stretches(
     )
     most = max(MIN_STRETCHES, min(MAX_STRETCHES, MAX_CAUSES // (len(alike) or 1)))
     cuts = _thinned([start, *sorted(each for each in changes if start < each < end), end], most)
-    moments = list(_moments(account, slots, [(a + b) / 2 for a, b in pairwise(cuts)], leaderless))
+    moments = list(_moments(account, slots, [(a + b) / 2 for a, b in pairwise(cuts)], leaderless, pauses))
 
     running = [0.0] * len(moments)
     waits: list[list[tuple[Cause, float]]] = [[] for _ in moments]
@@ -97,6 +99,26 @@ def stretches(
             if assigned:
                 waits[at].append((moments[at].of_assigned(run, options), assigned))
     return list(map(Stretch, cuts, cuts[1:], running, map(largest_first, waits)))
+
+
+def _pauses(plane: Plane, run: RunState) -> dict[str, list[float]]:
+    """Return the start and end of each pause for `Retry-After`, in order, for those functions of a run that had any."""
+    functions = {options.function for options in run.options} - {""}
+    asked = [
+        (row.finished, row.finished + row.error.retry_after_secs, options.function)
+        for other in (plane.runs.values() if functions else ())
+        for row in (other.rows if other.failures else ())
+        if row.error is not None and row.error.retry and row.error.retry_after_secs
+        if (options := other.option(row.task)).function in functions and row.number <= options.retries
+    ]
+    found: dict[str, list[float]] = {}
+    for start, end, function in sorted(asked):
+        bounds = found.setdefault(function, [])
+        if bounds and start <= bounds[-1]:
+            bounds[-1] = max(bounds[-1], end)
+        else:
+            bounds += start, end
+    return found
 
 
 def _slots(passages: Iterable[Passage]) -> list[Passage]:
@@ -122,7 +144,11 @@ def _thinned(times: list[float], most: int) -> list[float]:
 
 
 def _moments(
-    account: Account, slots: list[Passage], times: list[float], leaderless: Sequence[tuple[float, float]]
+    account: Account,
+    slots: list[Passage],
+    times: list[float],
+    leaderless: Sequence[tuple[float, float]],
+    pauses: Mapping[str, list[float]],
 ) -> Iterator[Moment]:
     occupants: list[list[Occupant]] = [[] for _ in times]
     call_starts: defaultdict[tuple[str, float], list[float]] = defaultdict(list)
@@ -140,4 +166,7 @@ def _moments(
         starts.sort()
     for time, then in zip(times, occupants, strict=True):
         has_leader = not any(start <= time < end for start, end in leaderless)
-        yield Moment(account.plane, then, account.held, has_leader=has_leader, past=Past(time, call_starts))
+        paused = [function for function, bounds in pauses.items() if bisect_left(bounds, time) % 2]
+        yield Moment(
+            account.plane, then, account.held, has_leader=has_leader, past=Past(time, call_starts, paused)
+        )
