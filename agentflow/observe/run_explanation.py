@@ -34,7 +34,8 @@ def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
         findings = tuple(_unsaid(each) if each.cause in _ABOUT_CAPACITY else each for each in findings)
     first, *rest = findings
     # The time adds no finding of its own, because programs read `cause` and `causes` as the state of the final task.
-    text = f"{status.explanation} {first.said}".strip()
+    said = first.said.removeprefix(first.facts.get("failures", "")).lstrip()  # the verdict has named them
+    text = f"{status.explanation} {said}".strip()
     if first.said and first.cause == "cached" and len(status.ids) == 1:  # there is no time to explain
         text = first.said
     facts = {"bottleneck": status.verdict.bottleneck, **first.facts}

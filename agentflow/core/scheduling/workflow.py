@@ -285,7 +285,7 @@ class Workflow(Viewable, SuggestsNames):
         group : str, optional
             The only worker group in which it may run.
         retries : int
-            The maximum number of retries; 0 by default.
+            The maximum number of retries; 0 by default. An HTTP error with `Retry-After` pauses the function until then.
         timeout : float, optional
             The timeout of each attempt, in seconds.
         backoff : Backoff, float or timedelta, optional

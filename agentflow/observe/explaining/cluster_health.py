@@ -22,7 +22,7 @@ from agentflow.observe.explaining.masters import (
 from agentflow.observe.explaining.messages import dead_letters
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.node_problems import excluded, unresponsive, unresponsive_nodes
-from agentflow.observe.explaining.ready_tasks import capped, rate_limited, why_ready
+from agentflow.observe.explaining.ready_tasks import capped, paused, rate_limited, why_ready
 from agentflow.observe.explaining.reservations import held_back_tasks
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.observe.explaining.tasks import running
@@ -262,10 +262,12 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     used_up = [
         rate for rate in dict.fromkeys(plane.queue.rates()) if has_workers and not plane.rates.is_open(rate)
     ]
-    found = [rate_limited(snapshot, rate, "Tasks are waiting", {}) for rate in used_up]
+    queued = {demand.function for demand in plane.queue.demand_classes()}
+    found = [paused(snapshot, each, "Tasks are waiting", {}) for each in plane.pauses.of if each in queued]
+    found += [rate_limited(snapshot, rate, "Tasks are waiting", {}) for rate in used_up]
     reached = [cap for cap in dict.fromkeys(plane.queue.caps()) if not plane.caps.is_open(cap)]
     found += [capped(snapshot, cap, "Tasks are waiting", {}) for cap in reached]
-    eldest = plane.queue.eldest(without=[*used_up, *reached])
+    eldest = plane.queue.eldest(without=[*used_up, *reached, *plane.pauses.of])
     is_reported = False
     for ticket in held_back_tasks(plane):
         finding = why_ready(snapshot, ticket.run, ticket.task, placed=False)

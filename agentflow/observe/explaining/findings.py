@@ -38,6 +38,7 @@ CAUSES: Final[dict[str, str]] = {
     "lock": "a lock that the task needs is held",
     "rate_limit": "the task's function has been called as often as its rate limit allows",
     "max_running": "as many calls of the task's function are running as its max_running= allows",
+    "retry_after": "a service has answered a call of the task's function with Retry-After, and that time has not come",
     "lock_asked": "the worker is acquiring the task's locks",
     "running": "the task is running",
     "waits_for_run": "the task's function is waiting for another run",

@@ -5,13 +5,16 @@ from __future__ import annotations
 import shlex
 from typing import Any, Final
 
+import msgspec
+
 from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
-from agentflow.observe.explaining.findings import Finding, some
+from agentflow.observe.explaining.failed_attempts import failed_attempts
+from agentflow.observe.explaining.findings import Finding, some, with_full_stop
 from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.reservations import reserved_lock_or_permit, reserved_resources
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
@@ -26,13 +29,27 @@ _HELD_BACK: Final = {
 
 
 def why_ready(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bool = True) -> Finding:
-    """Explain why a ready task has not started. With `placed`, include its position in the queue."""
+    """Explain why a ready task has not started. With `placed`, include its position in the queue.
+
+    Failures that are being retried come first. The fact `failures` has that sentence.
+    """
+    found = _why_not_started(snapshot, run, task, placed=placed)
+    failed = failed_attempts(run)
+    if not failed.total:
+        return found
+    failures = with_full_stop(failed.sentence)
+    return Finding(found.cause, f"{failures} {found.said}", {**found.facts, "failures": failures})
+
+
+def _why_not_started(snapshot: ClusterSnapshot, run: RunState, task: int, *, placed: bool) -> Finding:
     plane = snapshot.plane
     name, options = run.ids[task], run.option(task)
     waited_s = max(0.0, snapshot.now - run.ready_at[task])
     account = snapshot.account()
     cause, waits = account.cause(run, task), f"{name!r} has waited {waited_s:.1f} s"
     facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
+    if cause.reason is Reason.RETRY_AFTER:
+        return paused(snapshot, options.function, waits, facts)
     if limited := _limited(snapshot, run, task, cause, waits, facts):
         rivals = ahead_at_limits(snapshot, queued_task(plane, run, task)).sentences(plane) if placed else ""
         return Finding(limited.cause, limited.said + rivals, limited.facts)
@@ -106,6 +123,18 @@ def _limited(
 def held_back(account: Account, cause: Cause) -> str:
     """Say why workers leave slots idle, or return "" if that is not the cause."""
     return _HELD_BACK.get(account.moment.underlying(cause).reason, "")
+
+
+def paused(snapshot: ClusterSnapshot, function: str, waits: str, facts: dict[str, Any]) -> Finding:
+    """Report that a function obeys a `Retry-After`, and for how much longer."""
+    until, http_status = msgspec.structs.astuple(snapshot.plane.pauses.of[function])
+    next_s = max(0.0, until - snapshot.now)
+    answer = f"HTTP {http_status} and Retry-After" if http_status else "Retry-After"
+    return Finding(
+        "retry_after",
+        f"{waits}: a service has answered {function} with {answer}, so its next call starts in {next_s:.1f} s or later.",
+        {**facts, "function": function, "next_s": next_s, "http_status": http_status},
+    )
 
 
 def capped(snapshot: ClusterSnapshot, cap: Cap, waits: str, facts: dict[str, Any]) -> Finding:
@@ -335,11 +364,10 @@ def _occupied(
             if len(able) == 1
             else f"all {slots} slots of the {len(able)} workers that could run it are {state}"
         )
-        return Finding(
-            "full",
-            f"{waited}: {busy}{waits}{place}. {_add_worker_call(snapshot, run.option(task))} adds slots.",
-            {**facts, "slots": slots},
-        )
+        text = f"{waited}: {busy}{waits}{place}."
+        if not failed_attempts(run).is_refused:
+            text += f" {_add_worker_call(snapshot, run.option(task))} adds slots."
+        return Finding("full", text, {**facts, "slots": slots})
     with_room = [worker for worker in with_slot if worker.has_room(demand)]
     if not with_room:
         return _in_use(snapshot, waited, place, facts, with_slot, demand.resources)

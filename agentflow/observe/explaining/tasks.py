@@ -179,6 +179,9 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
         (entry[0] for entry in snapshot.plane.tables.delayed if entry[2] is run and entry[3] == task),
         default=snapshot.now,
     )
+    why_later = ""
+    if (pause := snapshot.plane.pauses.of.get(run.option(task).function)) and pause.until > due:
+        due, why_later = pause.until, ", because of Retry-After"
     last = last_attempt(run, task)
     deaths = run.deaths.get(task, 0)
     if deaths >= run.rules.suspect_deaths and last is not None and last.state is AttemptState.LOST:
@@ -199,7 +202,7 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     return Finding(
         "backoff",
         f"{name!r} failed (attempt {tries} of {most}){text}; the next attempt is in {max(0.0, due - snapshot.now):.1f} s, "
-        f"at t={due:.1f} s.",
+        f"at t={due:.1f} s{why_later}.",
         {
             "task": name,
             "until": due,

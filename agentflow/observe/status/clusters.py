@@ -203,7 +203,7 @@ def _is_problem(finding: Finding) -> bool:
         return bool(finding.facts["stall_s"] >= ALERT_STALL_SECS)
     if finding.cause == "worker_draining":  # the user asked for it, and the worker's row shows it
         return False
-    return finding.cause not in ("well", "full", "next", "in_use", "reserved", "rate_limit")
+    return finding.cause not in ("well", "full", "next", "in_use", "reserved", "rate_limit", "retry_after")
 
 
 def _end(instant: float) -> float | None:

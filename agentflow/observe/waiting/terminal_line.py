@@ -79,7 +79,8 @@ def line(status: WaitStatus, width: int) -> str:
         return _fitted(status.why, width)
     name, text = _fitted(status.title, NAME), progress_text(status)
     room = width - len(name) - BAR - 2
-    if status.option and len(text) > room:  # the advice comes last, and is worth more than the bar
+    has_news = status.remark or status.paused_s is not None
+    if has_news and len(text) > room:  # it comes last, and is worth more than the bar
         return _fitted(text, width)
     return f"{name} {_bar(status)} {_fitted(text, room)}"
 

@@ -10,6 +10,7 @@ import msgspec
 
 from agentflow._util.text import plural
 from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.observe.explaining.failed_attempts import FailedAttempts
 
 
 class WaitStatus(msgspec.Struct, frozen=True):
@@ -17,7 +18,8 @@ class WaitStatus(msgspec.Struct, frozen=True):
 
     `counts` holds the number of tasks in each state, in the order of `StateCode`. `goal` is the awaited task,
     or empty for the whole run. `why` explains what blocks a stalled run. A job of several runs counts another `unit`,
-    and may not know its total. `option` is one that would at least halve the time.
+    and may not know its total. `option` is one that would at least halve the time. `failed` has the attempts that
+    retries would hide, and `paused_s` is what is left of a pause for `Retry-After`.
     """
 
     name: str
@@ -30,11 +32,20 @@ class WaitStatus(msgspec.Struct, frozen=True):
     unit: str = "task"
     has_total: bool = True
     option: str = ""
+    failed: FailedAttempts = FailedAttempts()
+    paused_s: float | None = None
 
     @property
     def title(self) -> str:
         """The name of the awaited task or run."""
         return f"{self.goal} of {self.name}" if self.goal else self.name
+
+    @property
+    def remark(self) -> str:
+        """The error of a run that is being refused; for any other, the advice if there is some."""
+        if self.failed.is_refused:
+            return "" if self.over else self.failed.error
+        return f"{self.option} could at least halve the time" if self.option else ""
 
     @property
     def total(self) -> int:
@@ -67,16 +78,22 @@ def progress_text(status: WaitStatus) -> str:
         StateCode.SKIPPED: "skipped",
     }
     parts += [f"{status.counts[state]:,} {word}" for state, word in words.items() if status.counts[state]]
+    if status.failed.total and not (status.over or status.why):
+        # Of a job of several runs, only the one that it waits for is read.
+        at_least = "" if status.unit == "task" else "at least "
+        parts.append(f"{at_least}{plural(status.failed.total, 'attempt')} failed")
     if status.over:
         parts.append(f"waited {spent(status.waited_s)}")
     elif status.why:
         return f"{', '.join(parts)}. {status.why}"
+    elif status.paused_s is not None:
+        parts.append(f"waiting {rough(status.paused_s)} for Retry-After")
     elif status.left_s is not None:
         parts.append(f"about {rough(status.left_s)} to go")
     else:
         parts.append(f"{spent(status.waited_s)} so far")
-    advice = f". {status.option} could at least halve the time" if status.option else ""
-    return ", ".join(parts) + advice
+    text = ", ".join(parts)
+    return f"{text}. {status.remark}" if status.remark else text
 
 
 def spent(seconds: float) -> str:

@@ -14,10 +14,12 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Protocol, Self
 
 from agentflow._util.views import find
-from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.control.plane import Plane
+from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.execution.worker.slot_lending import is_in_task
 from agentflow.introspection.cells import current_kernel
 from agentflow.observe.diagnosis import diagnose_run
+from agentflow.observe.explaining.failed_attempts import FailedAttempts, failed_attempts
 from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.standstill import Standstill, allows_estimate, standstill_of
@@ -96,6 +98,8 @@ class Watcher:
         self._why, self._asked = "", 0.0
         self._option = ""
         self._standstill: Standstill | None = None
+        self._failed = FailedAttempts()
+        self._paused_s: float | None = None
         self._allows_estimate = True
         """As of the latest poll that the loop has answered."""
         # One run says little about a job of several, and a simulation's times are not those of the wait.
@@ -194,7 +198,7 @@ class Watcher:
             job = self._job()
             counts = _by_state(job)
         ended, left = job.ended, job.total - job.ended
-        if ended != self._ended or is_running:
+        if ended != self._ended or is_running or self._paused_s is not None:
             self._ended, self._moved, self._why = ended, now, ""
         elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run.backend.moves_time:
             self._why = within(PATIENCE_SECS, lambda: str(diagnose_run(run.backend, run.id))) or ""
@@ -216,6 +220,8 @@ class Watcher:
             unit=job.unit,
             has_total=job.has_total,
             option="" if standstill else self._option,
+            failed=self._failed,
+            paused_s=self._paused_s,
         )
 
     def _find_option(self) -> None:
@@ -226,6 +232,10 @@ class Watcher:
         run = self._run
         self._standstill = standstill_of(run.backend, run.id)
         self._allows_estimate = allows_estimate(run.backend, run.id, self._standstill)
+        plane = run.backend.plane()
+        if (state := plane.runs.get(run.id)) is not None:
+            self._failed = failed_attempts(state)
+            self._paused_s = _pause_left(plane, state, run.backend.now)
         return run.backend.task_counts(run.id)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
@@ -246,6 +256,14 @@ class Watcher:
                 left -= counts[state]
         counts[StateCode.PENDING] = left
         return tuple(counts)
+
+
+def _pause_left(plane: Plane, run: RunState, now: float) -> float | None:
+    """Return for how long a `Retry-After` keeps a function of a run waiting, or None if none does."""
+    if not (plane.pauses.of and run.counts[StateCode.READY] + run.counts[StateCode.RETRYING]):
+        return None
+    functions = plane.pauses.of.keys() & {options.function for options in run.options}
+    return max((max(0.0, plane.pauses.of[each].until - now) for each in functions), default=None)
 
 
 def _by_state(job: JobCounts) -> tuple[int, ...]:

@@ -11,6 +11,7 @@ import pickle
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from urllib.error import HTTPError
 
 import msgspec
 import pytest
@@ -329,6 +330,23 @@ def test_a_task_that_is_too_early_says_what_it_waits_for_and_when_it_is_called_a
     waits = run.explain("report")
     assert "which has not finished: 'arrived' is waiting to be called again." in waits
     return [said, waits]
+
+
+@shows("retry_after")
+def test_a_paused_function_says_what_its_service_answered(narrow):
+    def ask(row):
+        raise HTTPError("https://example.org", 429, "Too Many Requests", {"Retry-After": "60"}, None)
+
+    run = narrow.map(ask, range(2), retries=1, rate_limit="1/s")
+    narrow.run_for(10)
+    said = run.explain("ask[1]")
+    assert re.fullmatch(
+        r"1 attempt failed with HTTPError: HTTP Error 429: Too Many Requests\. 'ask\[1\]' has waited \S+ s: a service has "
+        r"answered \S+ask with HTTP 429 and Retry-After, so its next call starts in 5\d\.\d s or later\.",
+        said,
+    )
+    assert narrow.diagnose().causes == ("retry_after",)
+    return said
 
 
 @shows("nothing_to_do", "rule")

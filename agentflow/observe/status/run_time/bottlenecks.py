@@ -88,7 +88,7 @@ def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
 def _limits(run: Measures) -> Iterator[Bottleneck]:
     # An engine's resources come from its own workers.
     source = "" if run.setting.has_engines else ", from cluster.add_worker(...),"
-    for reason in (Reason.OTHER_RUN, Reason.NO_LEADER, *_REMEDIES):
+    for reason in (Reason.OTHER_RUN, Reason.NO_LEADER, Reason.RETRY_AFTER, *_REMEDIES):
         causes = [each for each in run.lost if each.reason is reason]
         if not causes:
             continue
@@ -99,6 +99,8 @@ def _limits(run: Measures) -> Iterator[Bottleneck]:
             remedy = _overtaking(run, cause)
         elif reason is Reason.NO_LEADER or cause == _ANY_WORKER:
             remedy = ""
+        elif reason is Reason.RETRY_AFTER:
+            remedy = "Fewer calls at once or per second may avoid the refusals"
         else:
             remedy = _REMEDIES[reason].format(source=source) + _on_processes(run)
         yield Bottleneck(reason.value, _saved_by_starting(run, reason), fact, remedy, reason=reason)
@@ -210,7 +212,9 @@ def _tiny_calls(run: Measures) -> Iterator[Bottleneck]:
     # A tiny call that is interrupted looks longer, so the others count by their CPU time unless they are long.
     long = [each for each in others if run.took[each.task] > CHUNK_SECS]
     work_secs = max(sum(each.cpu_s for each in others), covered_secs(long, status.now))
-    blocked_secs = run.lost_to(Reason.OTHER_RUN, Reason.NO_LEADER, Reason.BACKOFF, *_REMEDIES)
+    blocked_secs = run.lost_to(
+        Reason.OTHER_RUN, Reason.NO_LEADER, Reason.BACKOFF, Reason.RETRY_AFTER, *_REMEDIES
+    )
     typical = median_low(tiny)
     saved = run.secs - blocked_secs - _start_secs(run) - work_secs - typical * len(tiny)
     option = (

@@ -14,6 +14,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
 from agentflow.execution.telemetry.losses import Losses
+from agentflow.observe.explaining.failed_attempts import FailedAttempts
 from agentflow.observe.status.run_time.standstill import Standstill
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
@@ -67,6 +68,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         Where its functions were called, if some could leave this process.
     standstill : Standstill or None
         What stops it at present.
+    failed : FailedAttempts
+        Its failures, and whether it is being refused.
     """
 
     stretches: Sequence[Stretch] = ()
@@ -89,6 +92,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     has_grown: bool = False
     placements: Placements | None = None
     standstill: Standstill | None = None
+    failed: FailedAttempts = FailedAttempts()
 
 
 class Measures:

@@ -16,7 +16,14 @@ from agentflow.observe.explaining import ClusterSnapshot
 _BETWEEN_CALLS: Final = (Reason.SLOTS, Reason.CORES, Reason.GIL, Reason.STARTING)
 """What tasks wait for in the moment between two calls of a run that makes progress."""
 
-_PASSING: Final = (Reason.OTHER_RUN, Reason.RATE_LIMIT, Reason.MAX_RUNNING, Reason.MEMORY, Reason.BACKOFF)
+_PASSING: Final = (
+    Reason.OTHER_RUN,
+    Reason.RATE_LIMIT,
+    Reason.MAX_RUNNING,
+    Reason.RETRY_AFTER,
+    Reason.MEMORY,
+    Reason.BACKOFF,
+)
 
 
 class Standstill(NamedTuple):

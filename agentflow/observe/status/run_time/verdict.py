@@ -1,7 +1,7 @@
 """Says where a run's time went and what would help, and labels the stretches in which nothing ran.
 
 Law: a change is recommended only if it is estimated to save `WORTH_SHARE` of the run and at least `WORTH_SECS`,
-and never while something else stops the run.
+and never while something else stops the run. A run that is being refused is never advised to make more calls at once.
 """
 
 from __future__ import annotations
@@ -32,6 +32,9 @@ IDLE_CALLS: Final = 0.25
 
 LABELLED_SHARE: Final = 0.05
 """Shorter idle stretches, as a share of the run, get no label."""
+
+_MORE_AT_ONCE: Final = ("rate_limit", "max_running", "slots", "resource", "memory", "gil", "global_state")
+"""The bottlenecks whose remedies make more calls at once, or more in a second."""
 
 
 def explained(run: RunStatus, setting: Setting) -> RunStatus:
@@ -67,14 +70,19 @@ def _verdict(run: Measures, where: str) -> Verdict:
 def _largest_loss(run: Measures) -> Bottleneck | None:
     least_secs = max(WORTH_SECS, WORTH_SHARE * run.secs)
     notable = (each for each in bottlenecks(run) if each.saved_secs >= least_secs)
+    if run.setting.failed.is_refused:
+        notable = (each for each in notable if each.name not in _MORE_AT_ONCE)
     return max(notable, key=lambda each: each.saved_secs, default=None)
 
 
 def _worded(run: Measures, bottleneck: str, sentences: list[str]) -> Verdict:
-    """Join the sentences that are not empty. The first is the main fact."""
-    text = " ".join(f"{each}." for each in [*_outcome(run.run), *sentences] if each)
+    """Join the sentences that are not empty. The first is the main fact, and failures precede it."""
+    failed = run.setting.failed
+    failures = "" if bottleneck == "retries" else failed.sentence  # that one names them itself
+    main_fact = f"{failures}. {sentences[0]}" if failures and failed.is_refused else sentences[0]
+    text = " ".join(f"{each}." for each in [*_outcome(run.run), failures, *sentences] if each)
     has_headline = run.secs >= HEADLINE_SECS and StateCode.FAILED not in run.run.states
-    return Verdict(bottleneck, visible(text), headline=visible(f"{sentences[0]}.") if has_headline else "")
+    return Verdict(bottleneck, visible(text), headline=visible(f"{main_fact}.") if has_headline else "")
 
 
 def _outcome(run: RunStatus) -> list[str]:
