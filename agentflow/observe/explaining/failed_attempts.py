@@ -21,7 +21,7 @@ REFUSALS: Final = (401, 403, 429, 503)
 
 REFUSED_SHARE: Final = 0.1
 REFUSED_COUNT: Final = 3
-"""So do this share and number of attempts that fail or raise `NotYet`, since many clients report no status."""
+"""So do this share and number of attempts that fail or raise `NotYet`, or all of them, since many clients report no status."""
 
 _FAILURES: Final = (AttemptState.FAILED, AttemptState.TIMED_OUT)
 
@@ -52,9 +52,9 @@ def failed_attempts(run: RunState) -> FailedAttempts:
     ]
     errors = [row.error for row in unsuccessful if row.error is not None and row.state in _FAILURES]
     is_refused = any(each.http_status in REFUSALS or each.retry_after_secs for each in errors)
-    if not is_refused and len(unsuccessful) >= REFUSED_COUNT:
+    if not is_refused and unsuccessful:
         calls = sum(not row.is_cached for row in run.history[-RECENT:])
-        is_refused = len(unsuccessful) >= REFUSED_SHARE * calls
+        is_refused = len(unsuccessful) >= max(REFUSED_SHARE * calls, min(REFUSED_COUNT, calls))
     total = sum(run.failures.values())
     if total <= run.counts[StateCode.FAILED]:  # the states of the tasks show them all
         return FailedAttempts(is_refused=is_refused)
