@@ -2,6 +2,7 @@
 
 - An *order* is the leader's assignment of one attempt of a task to a worker.
 - A *slot* is a worker's capacity for one call at a time. A *batch* is the orders that run in it one after another.
+  In a *joint* batch, which `batch_size=` asks for, they share one call instead.
 - A *call* is the task's function with its arguments. Its *outcome* is its result or exception, with its times and output.
 - A *completion* tells the masters how an attempt has ended. The result itself goes to the *store*.
 - An *engine* is Dask or Ray.

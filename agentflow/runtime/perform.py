@@ -224,7 +224,8 @@ class Performer:
 
     def _execute(self, node: HostedNode, effect: Execute, cause: int, now: float) -> None:
         firsts = [attempt for attempt, _ in effect.works]
-        self._host.trace.append(now, node.id, "execute", cause, payload=tuple(chain(firsts, *effect.along)))
+        started = tuple(chain(firsts, *effect.along, effect.carried))
+        self._host.trace.append(now, node.id, "execute", cause, payload=started)
         launcher, node_id, incarnation, running = self._host.launcher, node.id, node.incarnation, node.running
         if launcher is None:
             self.fail(node, Refused(f"{node_id} executes but the host has no launcher; give it one"), cause)

@@ -26,6 +26,7 @@ The path of an assignment to a worker, and of its result:
 4. When that entry is applied, `Leadership.acknowledge` lets the worker discard the completions, and
    `RunFollowers` sends each client the `Progress` of its runs in one `Updates`; see `subscription.py`.
 
+`joint_orders.py` makes one order of the tasks that share a call.
 `first_failures.py` finds the failures that retries would hide from a run's clients.
 `recalls.py` asks back unstarted work that stands in the way of a more urgent task. `lost_batches.py` keeps the tasks of a
 dead process's batch from running one by one. `recent_attempts.py` lets a worker ignore a repeated assignment.

@@ -65,7 +65,7 @@ class _Streak:
     def __init__(self) -> None:
         self.kinds: dict[tuple[str, int], Failing] = {}
         self._uncounted: list[tuple[AttemptId, AttemptRow, ErrorReport]] = []
-        self._last_call: tuple[AttemptId, float, float] | None = None
+        self._last_call: AttemptId = 0
         self._paused_until = -math.inf
 
     def add(self, row: AttemptRow) -> None:
@@ -85,14 +85,14 @@ class _Streak:
             self.kinds[kind] = msgspec.structs.replace(
                 known,
                 attempts=known.attempts + 1,
-                calls=known.calls + self._begins_call(row, error),
+                calls=known.calls + self._begins_call(row, error, run),
                 has_several_tasks=known.has_several_tasks or row.task != known.task,
             )
         return len(self._uncounted) < size_before
 
-    def _begins_call(self, row: AttemptRow, error: ErrorReport) -> bool:
+    def _begins_call(self, row: AttemptRow, error: ErrorReport, run: RunState) -> bool:
         """Return whether an attempt adds to `Failing.calls`. Pass each attempt once, in order."""
-        call = row.batch or row.attempt, row.started, row.finished
+        call = row.batch if row.batch and run.option(row.task).joint else row.attempt
         if call == self._last_call:
             return False
         self._last_call = call

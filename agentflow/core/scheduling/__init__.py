@@ -35,7 +35,8 @@ each other. `memory_order` computes the order in which a cluster starts tasks, a
 items of a map, whose calls `call_columns` stores. The package `formats` reads and writes workflows.
 
 Supporting modules: `adjacency`, `graph_states` and `critical_path` for the graph, `queue_stats` for the
-queue, `workers` for the registry, `cron` for schedules, and `call_limits` for `max_running=`, `rate_limit=` and `concurrency=`.
+queue, `workers` for the registry, `cron` for schedules, `call_limits` for `max_running=`, `rate_limit=` and
+`concurrency=`, and `batch_sizes` for `batch_size=`.
 """
 
 import lazy_loader as _lazy_loader
