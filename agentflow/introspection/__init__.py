@@ -5,7 +5,7 @@
 - `clock`, `call_sites`, `parameter_writes` and `outline` each answer one question about code, and `queries` the small ones.
 - `reach` is the search of what a function or value reaches.
 - `lookup` finds classes and functions by name.
-- `late_annotations` reads signatures, and `cells` the source of notebook cells.
+- `late_annotations` reads signatures, `cells` the source of notebook cells, and `source` that of lambdas.
 - `slots`, `memoized` and `global_generators` recognize attributes in slots, cached functions and the global random generators.
 - `attributes` tells the state of an object from its caches.
 """

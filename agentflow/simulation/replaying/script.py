@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agentflow._util.numeric import to_builtin
-from agentflow.simulation.replaying.written_test import lambda_text
+from agentflow.introspection.source import lambda_text
 from agentflow.transport.network import Network
 
 

@@ -11,7 +11,6 @@ import builtins
 import contextlib
 import functools
 import inspect
-import linecache
 import re
 import symtable
 import sys
@@ -25,6 +24,7 @@ from agentflow.check import Property
 from agentflow.errors import Refused
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.reach import closure_of
+from agentflow.introspection.source import parsed
 
 _PLAIN: Final = (str, bytes, int, float, bool, type(None), list, tuple, dict)
 
@@ -264,35 +264,6 @@ def files_of(source: Any) -> Iterator[str]:
         yield module.__file__  # type: ignore[union-attr, misc]
     # A class without methods has no record of its cell, so the latest cell that defines it wins.
     yield from reversed(cell_sources())
-
-
-def parsed(name: str) -> tuple[ast.AST, list[str]]:
-    """Return the source of a file or cell, as a syntax tree and as lines."""
-    lines = [line.rstrip("\n") for line in linecache.getlines(name)]
-    try:
-        flags = ast.PyCF_ONLY_AST | ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
-        tree: ast.AST = compile("\n".join(lines), name, "exec", flags)
-    except SyntaxError:
-        return ast.Module([], []), []
-    return tree, lines
-
-
-def lambda_text(function: Any) -> str:
-    """Return the source of a lambda, or an empty string if it is unknown or its line has several lambdas.
-
-    Examples
-    --------
-    >>> lambda_text(print)
-    ''
-    """
-    code = getattr(function, "__code__", None)
-    if code is None:
-        return ""
-    tree, _ = parsed(code.co_filename)
-    found = [
-        each for each in ast.walk(tree) if isinstance(each, ast.Lambda) and each.lineno == code.co_firstlineno
-    ]
-    return ast.unparse(found[0]) if len(found) == 1 else ""
 
 
 def is_decorated(function: Any) -> bool:
