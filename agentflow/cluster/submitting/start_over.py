@@ -26,11 +26,11 @@ from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.entry_files import Entry, digest_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.keys import SEED, digest_of
+from agentflow.execution.cache.keys import SEED
 from agentflow.execution.cache.lookup import stale_reason
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan

@@ -6,6 +6,7 @@ never modified. Large values are stored like this, and in formats 1 and 2 all we
 
 from __future__ import annotations
 
+import hashlib
 import os
 import struct
 import zlib
@@ -75,6 +76,11 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     checksums: bytes = b""
     call: bytes = b""
     facts: tuple[Fact, ...] | None = None
+
+
+def digest_of(*parts: Any) -> bytes:
+    """Return the digest of some bytes, numbers, strings and sequences of these, as for the key of an entry."""
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
 class Found(NamedTuple):

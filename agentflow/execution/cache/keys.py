@@ -14,7 +14,6 @@ either therefore has such a *former* key too.
 from __future__ import annotations
 
 import functools
-import hashlib
 import itertools
 import math
 import os
@@ -31,6 +30,7 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
+from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
@@ -106,11 +106,6 @@ class Repeats:
         """Count the calls since `begin`, because their workflow was submitted."""
         self._counts.update(self._new)
         self._committed = self._position
-
-
-def digest_of(*parts: Any) -> bytes:
-    """Return the digest of some bytes, numbers, strings and sequences of these."""
-    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
 # Stored in the cache as an array: the order of its fields must stay.

@@ -26,7 +26,7 @@ from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
-from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.entry_files import Entry, digest_of
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
@@ -38,7 +38,6 @@ from agentflow.execution.cache.keys import (
     RunKeys,
     Surveyor,
     combine_digests,
-    digest_of,
     items_key,
     map_receipt,
 )

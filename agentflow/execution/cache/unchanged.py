@@ -20,15 +20,9 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.fingerprints.calls import WITHOUT_CODE, Fingerprint, Fingerprinter, Mark
-from agentflow.execution.cache.keys import (
-    JOINT,
-    CallDigests,
-    CallKey,
-    combine_digests,
-    digest_of,
-    number_inputs,
-)
+from agentflow.execution.cache.keys import JOINT, CallDigests, CallKey, combine_digests, number_inputs
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
