@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import functools
+import logging
 import os
+from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from agentflow._util import validate
 from agentflow._util.system.paths import path_of
-from agentflow._util.text import short_repr
+from agentflow._util.text import a_kind, short_repr
 from agentflow.cluster.submitting.jobs import job_of_apply, job_of_map, job_of_starmap, job_of_submit
 from agentflow.cluster.submitting.submit import flow_of
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.accepting import accept_edit
 from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.outdated import Outdated, outdated
@@ -28,6 +31,8 @@ if TYPE_CHECKING:
 
 
 _COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
+
+_log = logging.getLogger("agentflow")
 
 
 class Cache:
@@ -117,7 +122,7 @@ class Cache:
 
     @property
     def size_bytes(self) -> int:
-        """The total size of the entries."""
+        """The total size of the results, and of the small notes that the cache keeps beside them."""
         return self._folder.size_bytes()
 
     def entries(self) -> pd.DataFrame:
@@ -151,7 +156,7 @@ class Cache:
         return table
 
     def clear(self, function: Any = None) -> None:
-        """Delete all results, or those of one function. Runs that still need one compute it again.
+        """Delete all results, or those of one function and its accepted edits. Runs that still need one compute it again.
 
         Parameters
         ----------
@@ -164,9 +169,47 @@ class Cache:
         if not isinstance(function, str) and not callable(function):
             raise InvalidConfig(f"clear takes a function or its name, not {function!r}", field="function")
         name = function if isinstance(function, str) else name_of(function)
-        self._folder.remove(
-            *[each.entry.key for each in self._folder.results() if each.entry.function == name]
-        )
+        entries = self._folder.entries_where(lambda entry: entry.function == name)
+        self._folder.remove(*[each.entry.key for each in entries])
+
+    def accept_edit(self, function: Callable[..., Any]) -> None:
+        """Declare the last edit of a function harmless, so that the results from before it are used again.
+
+        The edit is all that has changed in its code, helpers, globals, closure or attributes since it was last submitted
+        in another state. Arguments and files are still compared, and results that were computed after the edit stay.
+        A logged message names the changes. Call this once: a line that stays in a program also accepts later edits.
+
+        Parameters
+        ----------
+        function : callable
+            The edited function, as you pass it to `map`, `apply` or `submit`; not its helper.
+
+        Raises
+        ------
+        InvalidConfig
+            If the cache has no results from before an edit, or cannot tell which to use; or if an `af.File`, a package's
+            version or the `version` of a `cache_key` has changed too. Nothing is accepted then.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> def ask(text):
+        ...     return {"text": text, "timeout": 10}["text"]
+        >>> with tempfile.TemporaryDirectory() as folder, af.Cluster(masters=1, workers=1, cache=folder) as cluster:
+        ...     answers = cluster.map(ask, ["a", "b"]).result()
+        ...     def ask(text):
+        ...         return {"text": text, "timeout": 30}["text"]
+        ...     cluster.cache.accept_edit(ask)
+        ...     len(cluster.outdated(cluster.map, ask, ["a", "b"]))
+        0
+        """
+        if isinstance(function, TaskHandle):  # `@flow.task` binds the function's name to a handle
+            function = getattr(function.flow.calls.get(function.id), "fn", function)
+        if not callable(function):
+            raise InvalidConfig(
+                f"accept_edit takes the edited function itself, not {a_kind(function)}", field="function"
+            )
+        _log.warning("%s", accept_edit(self._folder, function, self._max_bytes))
 
     @property
     def _settings(self) -> tuple[str, int | None, float | None]:
@@ -228,5 +271,5 @@ def outdated_frame(cache: Cache, flow: Workflow, settings: CallerSettings) -> pd
     import pandas as pd
 
     flow.validate()
-    keys = key_maker_of(cache).of_flow(flow, settings)
+    keys = key_maker_of(cache).of_flow(flow, settings, is_used=False)
     return pd.DataFrame(list(outdated(flow, keys)), columns=list(Outdated._fields)).astype({"certain": bool})

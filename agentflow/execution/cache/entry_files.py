@@ -43,7 +43,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     run : str
         Identifies the run that wrote it.
     workflow, task, function : str
-        Names for people. An entry without a task is no result: it has the digest of a file, or a step of a map's trail.
+        Names for people. An entry without a task is no result: it has the digest of a file, a step of a map's trail,
+        or a note on the versions of its `function`.
     created, secs : float
         The Unix time at which it was written, and the duration of the call.
     versions : tuple of str
@@ -55,7 +56,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     checksums : bytes
         The encoded `KeyChecksums` of the key.
     call : bytes
-        The `digest` of its `CallKey`.
+        The `digest` of its `CallKey`. For a `Version` of a function, its `identity`.
     facts : tuple of Fact, optional
         The files that the call read, listed and wrote; None if no call was observed.
     """

@@ -18,7 +18,7 @@ import os
 import re
 import threading
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -183,7 +183,13 @@ class CacheFolder:
 
     def results(self) -> list[Found]:
         """Return the intact entries of tasks, without their values."""
-        copies = (Copy(record, entry, None) for record, entry, _ in self._packs.every_copy() if entry.task)
+        return self.entries_where(lambda entry: bool(entry.task))
+
+    def entries_where(self, is_wanted: Callable[[Entry], bool]) -> list[Found]:
+        """Search all intact entries, and return some without their values."""
+        copies = (
+            Copy(record, entry, None) for record, entry, _ in self._packs.every_copy() if is_wanted(entry)
+        )
         return list(self._latest(copies).values())
 
     def size_bytes(self) -> int:

@@ -8,7 +8,8 @@ Equal calls of one job that depend on equal calls are numbered, so that a hundre
 hundred results.
 
 In the keys of agentflow 0.5 all parts of a client count, and up to 0.6 some extras do; see `ValueHash`. A call with
-either therefore has such a *former* key too.
+either therefore has such a *former* key too. After the user has accepted an edit of its function, a call also has the key
+that it had before; see `versions`.
 """
 
 from __future__ import annotations
@@ -34,9 +35,10 @@ from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey
+from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
+from agentflow.execution.cache.versions import Versions
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
@@ -46,7 +48,7 @@ _T = TypeVar("_T")
 KEY_VERSION: Final = 1
 """Part of every key. Raise it only if stored results may be wrong: every user then computes all of them again."""
 
-_VERSIONS: Final = {
+VERSIONS: Final = {
     "the version of Python": zlib.crc32(platform.python_version().encode()),
     "the version of agentflow": KEY_VERSION,
 }
@@ -135,6 +137,10 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         What its code reaches.
     former_digest : bytes
         The `digest` for its former key; empty if it has none.
+    version : bytes
+        The key of its function's `Version`; empty if it has none.
+    accepted_digests : tuple of bytes
+        Its `digest` before each accepted edit, latest first.
     """
 
     digest: bytes = b""
@@ -145,6 +151,8 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     arguments: dict[int | str, int] = {}
     reaches: tuple[Reach, ...] = ()
     former_digest: bytes = b""
+    version: bytes = b""
+    accepted_digests: tuple[bytes, ...] = ()
 
     @property
     def ambient(self) -> list[Ambient]:
@@ -176,8 +184,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
 
     def checksums(self, inputs: Sequence[bytes]) -> KeyChecksums:
         """Return the checksums of what went into the key."""
-        parts = {name: checksum for reach in self.reaches for name, checksum in reach.parts.items()}
-        return KeyChecksums(parts, self.arguments, tuple(map(zlib.crc32, inputs)))
+        return KeyChecksums(parts_of(self.reaches), self.arguments, tuple(map(zlib.crc32, inputs)))
 
 
 class Checks(NamedTuple):
@@ -260,6 +267,11 @@ class RunKeys(msgspec.Struct, dict=True):
         """The former key, the call and its inputs, by the current key. `lookup.key_to_find` adds them."""
         return self._shared("former_keys", {})
 
+    @functools.cached_property
+    def accepted_keys(self) -> dict[bytes, list[bytes]]:
+        """The keys from before accepted edits, latest first, by the current key. `lookup.key_to_find` adds them."""
+        return self._shared("accepted_keys", {})
+
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         if not self._watched:
@@ -333,21 +345,21 @@ class Surveyor(Fingerprinter):
 
     def fingerprints(
         self, call: Call, current: Fingerprint, code: Sequence[Any]
-    ) -> tuple[Fingerprint, Fingerprint | None]:
-        """Return the fingerprints for a call's key and for its latest former key, given what `thorough` has found."""
+    ) -> tuple[Fingerprint, Fingerprinter, Fingerprint | None]:
+        """Return the fingerprint for a call's key, what took it, and that for its latest former key, given what `thorough` found."""
         whole = None
         if self.has_filtered_client(call, code):
             whole, _, _ = next(self.former.thorough([call]))
             is_comparable = not whole.incomparable_reason
             if is_comparable and any("cookies" in names_in(self.hash_of(piece)) for piece in code):
-                return whole, None  # code that reads cookies depends on them
+                return whole, self.former, None  # code that reads cookies depends on them
         if self.may_have_extras:
             with_extras, _, _ = next(self.with_extras.thorough([call]))
             if with_extras != current:
                 if self._may_read_message_id(call, code):
-                    return with_extras, None
-                return current, with_extras
-        return current, whole
+                    return with_extras, self.with_extras, None
+                return current, self, with_extras
+        return current, self, whole
 
     def _may_read_message_id(self, call: Call, code: Sequence[Any]) -> bool:
         """Return whether a call holds a message of LangChain, whose random id counts for code that names it."""
@@ -393,6 +405,7 @@ class CallDigests:
         self._lineages: dict[TaskId | None, bytes] = {}
         self._repeats = repeats or Repeats()
         self._repeats.begin()
+        self._number = 0
 
     def add(
         self,
@@ -412,7 +425,15 @@ class CallDigests:
             parents = [self._lineages.get(parent, parent) for parent in (*takes, *after, source)]
             lineage = digest_of(lineage, parents)
         self._lineages[task] = lineage
-        return digest_of(self._salt, data, call.code, self._repeats.number(lineage)), after
+        self._number = self._repeats.number(lineage)
+        return digest_of(self._salt, data, call.code, self._number), after
+
+    def accepted_digests(self, call: Fingerprint, seed: bytes, codes: Sequence[bytes]) -> tuple[bytes, ...]:
+        """Return the `accepted_digests` of the task that was added last, given its fingerprint's `code` before each edit."""
+        if not codes:
+            return ()
+        # The calls that are equal to it were equal then too, so it has the same number.
+        return tuple(digest_of(self._salt, call.data + seed, code, self._number) for code in codes)
 
     def former_digest(self, task: TaskId, call: Fingerprint, seed: bytes) -> bytes:
         """Return the `former_digest` of the task that was added last, given its former fingerprint."""
@@ -427,9 +448,22 @@ class KeyMaker:
         self._path, self._max_bytes, self._max_age = path, max_bytes, max_age
         self._runs = map(f"{os.urandom(12).hex()}-{{}}".format, itertools.count())
 
-    def of_flow(self, flow: Workflow, settings: CallerSettings, repeats: Repeats | None = None) -> RunKeys:
-        """Return the keys of a workflow's calls in their current state."""
-        surveyor = Surveyor(folder_at(self._path))
+    def of_flow(
+        self,
+        flow: Workflow,
+        settings: CallerSettings,
+        repeats: Repeats | None = None,
+        *,
+        is_used: bool = True,
+    ) -> RunKeys:
+        """Return the keys of a workflow's calls in their current state, and `refresh` the folder.
+
+        If the keys are `is_used` by a run, the folder notes the versions of its functions.
+        """
+        folder = folder_at(self._path)
+        folder.refresh()
+        surveyor = Surveyor(folder)
+        versions = Versions(folder, is_used=is_used)
         salt, settings_reach, settings_reason = _of_settings(settings)
         ids, dependencies, nodes = flow.parts()
         opted_out = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
@@ -451,7 +485,7 @@ class KeyMaker:
             tasks.append((call, task, takes, before))
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
-        fn = known_code = None
+        fn = known_code = versioned_code = None
         found = surveyor.thorough([call for call, _, _, _ in tasks])
         for (call, task, takes, before), (fingerprint, digests, code) in zip(tasks, found, strict=True):
             if call.fn is not fn or code is not known_code:
@@ -459,10 +493,14 @@ class KeyMaker:
                 if (key := (id(fn), *map(id, code))) not in shared:
                     shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
+                versioned_code = None
             if fingerprint.incomparable_reason:
                 calls[task] = CallKey(uncacheable_reason=fingerprint.incomparable_reason)
                 continue
-            fingerprint, earlier = surveyor.fingerprints(call, fingerprint, code)
+            fingerprint, fingerprinter, earlier = surveyor.fingerprints(call, fingerprint, code)
+            if fingerprint.code != versioned_code:
+                versioned_code = fingerprint.code
+                version, codes_before = versions.meet(call, fingerprinter, reaches)
             seed, checksums = b"", _argument_checksums(call, digests)
             if task in seeds:
                 seed = seeds[task].label
@@ -479,7 +517,10 @@ class KeyMaker:
                 arguments=checksums,
                 reaches=reaches,
                 former_digest=numbering.former_digest(task, earlier, seed) if earlier else b"",
+                version=version,
+                accepted_digests=numbering.accepted_digests(fingerprint, seed, codes_before),
             )
+        versions.store(self._max_bytes)
         return RunKeys(
             path=self._path,
             max_bytes=self._max_bytes,
@@ -505,13 +546,13 @@ def _of_settings(settings: CallerSettings) -> tuple[bytes, Reach, str]:
     """Return what library settings add to every key, their reach, and the reason if they are incomparable."""
     if settings.initializer:
         reason = "the cache cannot see what initializer= sets up; @af.once_per_process works with it"
-        return _SALT, Reach(_VERSIONS), reason
+        return _SALT, Reach(VERSIONS), reason
     if not settings.values:
-        return _SALT, Reach(_VERSIONS), ""
+        return _SALT, Reach(VERSIONS), ""
     digests = {f"the {kind}": code_digest(values) for kind, values in sorted(settings.values.items())}
     reason = next((f"{kind} cannot be compared" for kind, digest in digests.items() if not digest), "")
     parts = {kind: zlib.crc32(digest) for kind, digest in digests.items()}
-    return digest_of(_SALT, digests), Reach(_VERSIONS | parts), reason
+    return digest_of(_SALT, digests), Reach(VERSIONS | parts), reason
 
 
 def number_inputs(call: Call, *, is_map: bool) -> tuple[Call, tuple[TaskId, ...]]:

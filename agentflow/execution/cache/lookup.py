@@ -1,10 +1,12 @@
 """Looks the keys of a run up in its cache, and checks that the entries are still valid.
 
 A lookup sees the folder as it was at its last `refresh`. An entry that is found under a former key moves to the current one.
+One from before an accepted edit stays, since the edit may be undone.
 """
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from collections.abc import Collection, Sequence
@@ -32,12 +34,17 @@ It is not in `RunKeys`, because a worker may read those from the store again bet
 def key_to_find(
     keys: RunKeys, call: CallKey, inputs: Sequence[bytes], item: bytes | None = None, at: int = 0
 ) -> bytes:
-    """Return `call.key`, and prepare `find` and `find_all` to look under the former key too."""
+    """Return `call.key`, and prepare `find` and `find_all` to look under the call's earlier keys too."""
     key = call.key(inputs, item, at)
     if key and call.former_digest:
         former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
         if keys.folder.may_hold(former):
             keys.former_keys[key] = former, call, inputs
+    if key and call.accepted_digests:
+        keys.accepted_keys[key] = [
+            CallKey(digest, arguments=call.arguments).key(inputs, item, at)
+            for digest in call.accepted_digests
+        ]
     return key
 
 
@@ -63,15 +70,29 @@ def find_all(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool = True) 
 
 def find_again(keys: RunKeys, key: bytes, digest: bytes) -> CachedValue | None:
     """Return a reference to a value that this run has had, whatever became of the files that its call read."""
-    found = keys.folder.find(key) if key else None
-    if found is None or found.entry.digest != digest:
+    entries = keys.folder.find_all([key, *keys.accepted_keys.get(key, ())]) if key else {}
+    found = next((each for each in entries.values() if each.entry.digest == digest), None)
+    if found is None:
         return None
     knows_its_classes = keys.classes.keys() >= set(found.entry.classes)
     return _reference(keys, found) if knows_its_classes else None
 
 
 def find_entries(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
-    """Return the entries with these keys, valid or not. One with a former key is moved if it `is_used`."""
+    """Return the entries with these keys, valid or not. Where a key has none, return the latest from before an accepted edit."""
+    found = _find_or_move(keys, wanted, is_used=is_used)
+    if keys.accepted_keys:
+        missing = {key: keys.accepted_keys.get(key, ()) for key in wanted if key not in found}
+        earlier_keys = set(itertools.chain.from_iterable(missing.values()))
+        earlier = keys.folder.find_all(earlier_keys, is_used=is_used, refreshes=False)
+        for key, candidates in missing.items():
+            if entries := [earlier[each] for each in candidates if each in earlier]:
+                found[key] = max(entries, key=lambda each: each.entry.created)
+    return found
+
+
+def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
+    """Return the entries with these keys. One with a former key is moved if it `is_used`."""
     folder, former_keys = keys.folder, keys.former_keys
     found = folder.find_all(wanted, is_used=is_used, refreshes=False)
     with_former_key = filter(former_keys.__contains__, wanted)

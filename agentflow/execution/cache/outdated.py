@@ -44,7 +44,6 @@ class Outdated(NamedTuple):
 
 def outdated(flow: Workflow, keys: RunKeys) -> Iterator[Outdated]:
     """Yield the tasks of a workflow that would not be served from the cache, each after its dependencies."""
-    keys.folder.refresh()
     forecast = _Forecast(flow, keys)
     for task, before, rule in in_order(flow):
         if task not in keys.calls:
@@ -97,7 +96,7 @@ class _Forecast:
             self._receipts[task] = found[0] if source is None else map_receipt(found)
 
     def _has_result(self, call: CallKey) -> bool:
-        return call.digest in self._calls or call.former_digest in self._calls
+        return not self._calls.isdisjoint((call.digest, call.former_digest, *call.accepted_digests))
 
     def _receipt(self, task: TaskId) -> Receipt:
         return self._receipts.get(task) or Receipt()
@@ -167,6 +166,11 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
             if inputs[at] and old.inputs[at] != new.inputs[at]:
                 is_taken = at < len(call.takes)
                 changes.append(f"the result of {task!r} changed" if is_taken else f"{task!r} ran again")
+    return listed(changes)
+
+
+def listed(changes: Sequence[str]) -> str:
+    """Join the first few changes, and count the others."""
     more = f", and {len(changes) - NAMED:,} more" if len(changes) > NAMED else ""
     return ", ".join(changes[:NAMED]) + more
 

@@ -48,7 +48,6 @@ def plan_flow(maker: KeyMaker, flow: Workflow, settings: CallerSettings, repeats
     with gc_paused():  # the collector would search the keys and hits of a large map again and again
         keys = maker.of_flow(flow, settings, repeats)
         plan = Plan(keys, {}, {})
-        keys.folder.refresh()
         for tasks in _by_depth(flow, keys):
             wanted = {}
             for task in tasks:

@@ -88,6 +88,11 @@ class Survey(CodeHash):
         return not (self._has_objects or self.files or self.scopes) and len(self.seen) == len(self.functions)
 
     @property
+    def all_parts(self) -> dict[str, int]:
+        """The `parts`, and one for all that has no name."""
+        return self.parts | ({UNNAMED: self._checksum} if self._checksum else {})
+
+    @property
     def written(self) -> list[tuple[str, WrittenVariable | None]]:
         """The variables that the code only writes, by name; None stands for one that every call writes."""
         exempt = {*self.parts, *(f"`{variable.name}`" for variable in self.set_up.initial)}
@@ -175,13 +180,12 @@ class Survey(CodeHash):
 
     def reach(self, code: Any, digest: bytes) -> Reach:
         """Return the findings that a run keeps, given the code that was surveyed and its digest."""
-        rest = {UNNAMED: self._checksum} if self._checksum else {}
         needs_watch = digest and type(code) is not File  # `files` shows the change of a file
         set_up = self.set_up.states(digest_anywhere) if digest else ()
         hints = hints_of(self, self.memos)
         loaders = [loader.memo_name for state in set_up for loader in state.loaders]
         return Reach(
-            parts=self.parts | rest,
+            parts=self.all_parts,
             files=tuple(self.files.items()),
             watch=self._watch(code, digest) if needs_watch else None,
             ambient=ambient_of(self._reads, set_up) if digest else (),
@@ -303,6 +307,11 @@ class Reach(msgspec.Struct):
     hints: Hints = Hints()
     written_variable: str = ""
     """The name of a variable that every call writes."""
+
+
+def parts_of(reaches: Iterable[Reach]) -> dict[str, int]:
+    """Return the parts of all the code of a call."""
+    return {name: checksum for reach in reaches for name, checksum in reach.parts.items()}
 
 
 def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:

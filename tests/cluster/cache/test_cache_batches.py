@@ -8,7 +8,6 @@ from cached import Notebook, cached_tasks
 from polling import SOON
 
 import agentflow as af
-from agentflow.cluster.submitting.start_over import TRAIL_ITEMS
 from agentflow.core.control.commands import CompletedRange
 from agentflow.execution.cache import survey
 from agentflow.execution.cache.folder import CacheFolder
@@ -31,7 +30,7 @@ def cluster(request, book):
 
 def test_items_are_written_in_batches_before_they_are_reported(book, cluster, monkeypatch):
     def count_writes(packs, records):
-        writes.append(len(records))
+        writes.append(sum(bool(record.decode()[0].task) for record in records))
         add(packs, records)
 
     def count_reports(runner, ends, *rest):
@@ -51,7 +50,7 @@ def test_items_are_written_in_batches_before_they_are_reported(book, cluster, mo
     record = book.restart(source)["record"]
     expected = list(map(record, range(COUNT)))
     assert cluster.map(record, range(COUNT)).result() == expected
-    assert (sum(writes), max(unwritten)) == (COUNT + TRAIL_ITEMS, 0)
+    assert (sum(writes), max(unwritten)) == (COUNT, 0)
     assert len(book.entries()) <= len(writes) < COUNT / 4
     again = cluster.map(book.restart(source)["record"], range(COUNT))
     assert (again.result(), len(cached_tasks(again))) == (expected, COUNT)

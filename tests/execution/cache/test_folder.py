@@ -57,7 +57,7 @@ def test_results_can_be_listed_and_cleared_by_function(book, cluster):
     cluster.submit(names["flow"]).wait(SOON)
     entries = cluster.cache.entries()
     assert sorted(entries.task) == ["block[0]", "block[1]", "first[0]", "first[1]"]
-    assert entries.bytes.sum() == cluster.cache.size_bytes
+    assert 0 < cluster.cache.size_bytes - entries.bytes.sum() < 1000  # a note on each function
     assert entries.used_at.is_monotonic_decreasing
     cluster.cache.clear(names["block"])
     assert set(af.Cache(book.cache).entries().function) == {"first"}

@@ -129,8 +129,9 @@ def test_a_python_with_an_unknown_opcode_stores_and_reuses_nothing(book, cluster
 
 def test_no_reversible_checksum_of_a_secret_is_written(book, cluster):
     cluster.submit(book.restart("PIN = '1234'\ndef f(): return len(PIN)")["f"]).wait()
-    (entry,) = book.entries()
-    assert zlib.crc32(marshal.dumps("1234", 2)).to_bytes(4) not in entry.read_bytes()
+    written = b"".join(path.read_bytes() for path in book.entries())
+    assert b"`PIN`" in written
+    assert zlib.crc32(marshal.dumps("1234", 2)).to_bytes(4) not in written
 
 
 CLIENTS = {

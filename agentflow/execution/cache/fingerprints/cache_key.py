@@ -98,6 +98,12 @@ def ignored_by(fn: types.FunctionType) -> tuple[str, ...]:
     return tuple(declared[0])
 
 
+def version_declared(fn: types.FunctionType) -> int | str | None:
+    """Return the version that was declared for a function, if any."""
+    version: int | str | None = vars(fn).get(_ATTRIBUTE, ((), None))[1]
+    return version
+
+
 def ignored_by_task(fn: Any) -> tuple[str, ...]:
     """Return the names that were declared for the function of a task, inside any wrappers."""
     fn = function_in(fn)

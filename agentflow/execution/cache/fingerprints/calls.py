@@ -219,6 +219,13 @@ class Fingerprinter:
         digest, reason, hashed = known
         return Fingerprint(data, digest, reason), digests, hashed
 
+    def code_with(self, call: Call, piece: Any, digest: bytes) -> bytes:
+        """Return the `code` that the fingerprint of a comparable call would have if one piece of its code had this digest."""
+        code = _code_in(self._hash_data(call)[1])
+        queried, *marks = self._marks(code, call)
+        marks = [("", digest, "") if each is piece else mark for each, mark in zip(code, marks, strict=True)]
+        return _join([queried, *marks])[0]
+
     def has_filtered_client(self, call: Call, code: Iterable[Any]) -> bool:
         """Return whether `has_whole_clients` would change a comparable call, given the code that `thorough` found in it."""
         if not self._has_met_client:
