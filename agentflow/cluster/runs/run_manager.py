@@ -215,7 +215,7 @@ class RunManager:
         if self._key_maker is not None:
             plan = plan_flow(self._key_maker, flow, settings, repeats)
             if reuse is None and not (repeats and repeats.has_committed):
-                report_start_over(flow, plan)
+                report_start_over(flow, plan, self.cluster)
         request = _Request(
             flow=flow,
             timeout=timeout,

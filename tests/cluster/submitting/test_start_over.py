@@ -1,4 +1,8 @@
-"""A slow map that finds none of its earlier results says why."""
+"""A slow map that computes most of its earlier results again says why."""
+
+import linecache
+import sys
+import types
 
 import pandas as pd
 import pytest
@@ -71,6 +75,77 @@ def test_a_changed_file_is_named(book, cluster, caplog):
     assert ["prompt.txt changed" in each for each in said(caplog)] == [True]
 
 
+def test_an_edit_is_reported_again_after_an_interruption_though_some_rows_hit(book, cluster, caplog):
+    source = SOURCE + "    def until(n): assert n < int(os.environ['UNTIL']); return ask(n)"
+    source = source.replace("def until", "import os\n    @af.cache_key(ignore='UNTIL')\n    def until")
+    for prompt, until in [("a", 40), ("b", 0), ("b", 12), ("b", 30), ("b", 40)]:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setenv("UNTIL", str(until))
+            cluster.map(book.restart(source, PROMPT=f"PROMPT = '{prompt}'")["until"], range(40)).wait()
+    counts = ["these items", "these items", "about 28 of its 40 tasks"]
+    assert [
+        each.split("results for ")[1].split(", but `PROMPT` changed")[0] for each in said(caplog)
+    ] == counts
+
+
+def test_an_edit_is_reported_for_rows_that_have_moved_behind_new_ones(book, cluster, caplog):
+    cluster.map(book.restart(SOURCE)["ask"], range(30)).wait()
+    cluster.map(book.restart(SOURCE, PROMPT="PROMPT = 'b'")["ask"], [*range(100, 133), *range(30)]).wait()
+    assert ["about 30 of its 63 tasks, but `PROMPT` changed" in each for each in said(caplog)] == [True]
+
+
+def test_new_rows_among_old_ones_get_no_message(book, cluster, caplog):
+    ask = book.restart(SOURCE)["ask"]
+    for items in (range(0, 60, 4), range(60), range(-70, 60)):
+        cluster.map(ask, items).wait()
+        cluster.apply(lambda row: row.n, pd.DataFrame({"n": items}, items), axis=1).wait()
+    for count in (17, 60):
+        cluster.map(ask, range(count), chunksize=2).wait()
+    assert not said(caplog)
+
+
+@pytest.mark.parametrize(("chunksize", "reason"), [(None, "the index of the rows"), (2, "other chunks")])
+def test_the_rows_after_a_removed_one_are_reported(book, cluster, caplog, chunksize, reason):
+    df = pd.DataFrame({"text": range(60)})
+    shorter = df.drop(9) if chunksize else df.drop(9).reset_index(drop=True)
+    for rows in (df, shorter):
+        run = cluster.apply(book.restart(SOURCE)["classify"], rows, axis=1, chunksize=chunksize).wait()
+    assert cached_tasks(run)
+    assert [reason in each for each in said(caplog)] == [True]
+
+
+@pytest.mark.parametrize(
+    "fn", ["ask", "bot.reply", "bot", "functools.partial(ask)", "lambda text: ask(text)"]
+)
+def test_the_printed_line_accepts_the_edit(book, cluster, caplog, monkeypatch, fn):
+    source = f"""{SOURCE}
+    import functools
+    class Bot:
+        def reply(self, text): return ask(text)
+        __call__ = lambda self, text: self.reply(text)
+    bot = Bot()
+    """
+    line = f"pool.map({fn}, range(10), chunksize=1)"
+    monkeypatch.setitem(linecache.cache, "<line>", (len(line), None, [line], "<line>"))
+    for prompt in "ab":
+        monkeypatch.setitem(sys.modules, "__main__", main := types.ModuleType("__main__"))
+        names = book.restart(source, PROMPT=f"PROMPT = '{prompt}'")
+        vars(main).update(names, pool=cluster)
+        eval(compile(line, "<line>", "eval"), names | {"pool": cluster}).wait()
+    (message,) = said(caplog)
+    exec(message.rpartition("again: ")[2], vars(main))
+    assert "`PROMPT` changed since" in caplog.messages[-1]
+
+
+def test_no_line_is_printed_where_accepting_would_not_help(book, cluster, caplog):
+    source = SOURCE + "    VERSION = 1\n    vouched = af.cache_key(version=VERSION)(lambda n: n)"
+    for n in (1, 2):
+        names = book.restart(source, PROMPT=f"PROMPT = '{n}'", VERSION=f"VERSION = {n}")
+        cluster.map(names["ask"], range(10), model=n).wait()
+        cluster.map(names["vouched"], range(10)).wait()
+    assert ["accept_edit" in each for each in said(caplog)] == [False, False]
+
+
 def test_a_sweep_and_a_stream_get_one_message_each(book, cluster, caplog):
     ask = book.restart(SOURCE)["ask"]
     for model in range(4):
@@ -101,11 +176,11 @@ def test_new_items_and_other_lambdas_get_no_message(book, cluster, caplog):
 def test_quick_calls_get_no_message_and_few_entries_are_read(book, cluster, caplog, monkeypatch):
     monkeypatch.setattr(start_over, "SLOW_MAP_SECS", 3600)
     ask, read = book.restart(SOURCE)["ask"], []
-    cluster.map(ask, range(300)).wait()
+    cluster.map(ask, range(600)).wait()
     monkeypatch.setattr(Record, "decode", lambda self, real=Record.decode: read.append(1) or real(self))
-    cluster.map(ask, range(300), model=1).wait()
+    cluster.map(ask, range(600), model=1).wait()
     assert not said(caplog)
-    assert len(read) < 10 * start_over.TRAIL_ITEMS
+    assert len(read) < 300
 
 
 @pytest.mark.parametrize("chunksize", [None, 2])
