@@ -14,6 +14,7 @@ from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import (
+    JOINT,
     CallKey,
     KeyChecksums,
     RunKeys,
@@ -157,7 +158,11 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any)
     changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
     for which in {**old.arguments, **new.arguments}:
         # Another function or file is an argument that differs too, but its name says more.
-        if old.arguments.get(which) != new.arguments.get(which) and not (which == 0 and changes):
+        if old.arguments.get(which) == new.arguments.get(which) or (which == 0 and changes):
+            continue
+        if which == JOINT:  # the size itself is in no key
+            changes.append(f"batch_size= was {'added' if which in new.arguments else 'removed'}")
+        else:
             changes.append(f"{_argument(fn, which)} changed")
     if len(old.inputs) != len(inputs):
         changes.append("its dependencies changed")

@@ -56,12 +56,15 @@ class FileLog:
         The files that it appends to, which count for nothing.
     is_relative : bool
         Whether a path may depend on the working directory.
+    rereads : dict
+        How often the contents of a file were read after the first time.
     """
 
     def __init__(self, *, hashes: bool) -> None:
         self._hashes = hashes
         self.logs: set[str] = set()
         self.is_relative = False
+        self.rereads: dict[str, int] = {}
         self._inputs: dict[tuple[Aspect, str], Fact] = {}
         self._outputs: set[str] = set()
         self._folders: set[str] = set()
@@ -103,6 +106,8 @@ class FileLog:
         fact = self._inputs.get(key)
         if fact is None:
             fact = self._inputs.setdefault(key, current_fact(aspect, path, self._hashes, status))
+        elif aspect is CONTENTS:
+            self.rereads[path] = self.rereads.get(path, 0) + 1
         for name in memos:
             files_of_memo(name)[key] = fact
 
