@@ -40,6 +40,7 @@ from agentflow.execution.cache.keys import SEED
 from agentflow.execution.cache.lookup import find_entries, stale_reason
 from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.plan import Plan
+from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
 from agentflow.execution.cache.versions import read_note
 from agentflow.execution.submission.arguments import Wrapper, unwrapped
 from agentflow.execution.submission.batches import InBatches
@@ -61,10 +62,6 @@ _SECTIONS: Final = 16
 """No step of a trail stands for more than one of this many equal parts of a map."""
 
 _RECENT_RESULTS: Final = 4
-
-SLOW_CALL_SECS: Final = 0.005
-SLOW_MAP_SECS: Final = 2.0
-"""A message needs at least these times, for a typical call and for all together."""
 
 _ADDED_COLUMNS_MAX: Final = 8
 _ROW_BYTES_MAX: Final = 1 << 18
@@ -382,7 +379,8 @@ class _Map:
         if "its items" in reason:
             return (
                 "they are divided into other chunks, and chunksize= stores each chunk as a whole",
-                f"{cancel} keep the earlier items and chunksize=. Without that option, each item has its own result",
+                f"{cancel} keep the earlier items and chunksize=. Without that option, or with batch_size= instead, each "
+                "item has its own result",
             )
         if is_acceptable(self._folder, result.entry, result.step.version, call, inputs):
             line = f"{variable_of(self._cluster, 'cluster')}.cache.accept_edit({_expression_of(self._fn)})"

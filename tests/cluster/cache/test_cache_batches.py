@@ -147,11 +147,15 @@ def test_a_change_in_place_is_noticed_in_a_function_that_ignores_another_global(
             return PROMPTS[0]
     """
     names = book.restart(source)
-    with pytest.warns(UserWarning, match="`PROMPTS` changed"), book.cluster() as cluster:
-        run = cluster.submit(names["ask"])
+
+    def edit_during(run):
         assert names["began"].wait(SOON)
         names["PROMPTS"][0] = "second"
         names["edited"].set()
-        assert run.result(timeout=SOON) == "second"
+        return run.result(timeout=SOON)
+
+    with book.cluster() as cluster:
+        with pytest.warns(UserWarning, match="`PROMPTS` changed"):
+            assert edit_during(cluster.submit(names["ask"])) == "second"
         names["PROMPTS"][0] = "first"
         assert cluster.submit(names["ask"]).result(timeout=SOON) == "first"
