@@ -165,7 +165,7 @@ def test_an_option_of_another_tool_is_answered_with_options_that_are_there():
     ("line", "advice"),
     [
         ("run.get()", "'Run' object has no attribute 'get'; use result()"),
-        ("cluster.map(lambda text: 0, [1], batch_size=2)", "models.md has the recipe"),
+        ("cluster.submit(lambda text: 0, 1, batch_size=2)", "it belongs to map, imap and apply"),
         ("run.exceptions()", "use frames.errors(), or results(errors='return')"),
         ("cluster.gather([run])", "[run.result() for run in runs]"),
         ("cluster.imap_unordered", "imap(function, items, ordered=False)"),

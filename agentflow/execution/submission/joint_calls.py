@@ -73,9 +73,8 @@ class JointCall(Wrapper):
     def _results(self, returned: Any, items: list[Any]) -> Any:
         results = rows_of(returned)
         if results is None:
-            raise self._refusal(
-                f"returned {a_kind(returned)} for {plural(len(items), 'item')}; {_ONE_FOR_EACH}"
-            )
+            kind = "None" if returned is None else a_kind(returned)
+            raise self._refusal(f"returned {kind} for {plural(len(items), 'item')}; {_ONE_FOR_EACH}")
         if len(results) != len(items):
             counts = f"{plural(len(results), 'result')} for {plural(len(items), 'item')}"
             raise self._refusal(f"returned {counts}; {_ONE_FOR_EACH}")

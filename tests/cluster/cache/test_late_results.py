@@ -257,3 +257,14 @@ def test_a_late_result_does_not_displace_that_of_its_retry(cluster, service, mon
     service.answer()
     assert cluster.outdated(flow).empty
     assert cluster.submit(ask, 0).result(timeout=SOON) == "prompt"
+
+
+def test_each_row_of_a_cancelled_call_with_batch_size_is_stored(cluster, service):
+    @paid
+    def ask_all(rows):
+        return list(map(SERVICE.ask, rows))
+
+    service.cancel(cluster.map(ask_all, range(3), batch_size=3))
+    service.answer()
+    assert cluster.map(ask_all, range(4), batch_size=2).result() == ["late", "prompt", "prompt", "prompt"]
+    assert service.calls == [0, 1, 2, 3]

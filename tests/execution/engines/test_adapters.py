@@ -953,3 +953,12 @@ def test_a_check_finds_a_setting_that_the_workers_of_an_engine_lack(cluster):
         calendar.setfirstweekday(calendar.MONDAY)
     assert verdict.is_violated
     assert "5 of 5 results from a worker elsewhere" in str(verdict)
+
+
+def test_a_function_with_batch_size_gets_lists_and_only_its_bad_row_fails(cluster):
+    def sizes(items):
+        return [len(items) // bool(item) for item in items]
+
+    run = cluster.map(sizes, [1, 1, 1, 1, 1, 1, 1, 0], batch_size=4, return_exceptions=True)
+    *good, bad = run.result()
+    assert (good, type(bad)) == ([4, 4, 4, 4, 2, 2, 1], ZeroDivisionError)
