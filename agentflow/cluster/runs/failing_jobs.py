@@ -45,9 +45,9 @@ class FailingJob:
         for failing in update.failing:
             alike = [each for found in self._found.values() for each in found if _are_alike(each, failing)]
             is_map = len(alike) > 1 or failing.has_several_tasks
-            if is_map and sum(each.calls for each in alike) >= FAILED_CALLS:
+            if is_map and sum(each.occasions for each in alike) >= FAILED_CALLS:
                 self._is_decided = True
-                return _warning(failing, sum(each.attempts for each in alike))
+                return _warning(failing, sum(each.calls for each in alike))
         return ""
 
 
@@ -56,9 +56,9 @@ def _are_alike(one: Failing, other: Failing) -> bool:
     return is_same_error and one.function == other.function
 
 
-def _warning(failing: Failing, attempts: int) -> str:
+def _warning(failing: Failing, calls: int) -> str:
     return (
-        f"{failing.function}() has not succeeded yet, and {attempts:,} attempts have failed with "
+        f"{failing.function}() has not succeeded yet, and {calls:,} calls have failed with "
         f"{with_full_stop(format_error(failing.error))} The tasks go on, because of retries=. If the error will not "
         "pass, interrupt or cancel them; retry_on= chooses the errors that are retried"
     )

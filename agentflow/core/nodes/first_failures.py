@@ -54,7 +54,7 @@ class FirstFailures:
     def found(self) -> tuple[Failing, ...]:
         """Return the commonest failure of each function that has not succeeded."""
         kinds = [streak.kinds.values() for streak in self._streaks.values() if streak.kinds]
-        return tuple(max(each, key=lambda failing: failing.calls) for each in kinds)
+        return tuple(max(each, key=lambda failing: failing.occasions) for each in kinds)
 
 
 class _Streak:
@@ -82,20 +82,24 @@ class _Streak:
             known = self.kinds.get(kind) or Failing(
                 run.function_name(row.task), row.task, msgspec.structs.replace(error, traceback="")
             )
+            is_new_call = self._begins_call(row, run)
             self.kinds[kind] = msgspec.structs.replace(
                 known,
-                attempts=known.attempts + 1,
-                calls=known.calls + self._begins_call(row, error, run),
+                calls=known.calls + is_new_call,
+                occasions=known.occasions + (is_new_call and self._begins_occasion(row, error)),
                 has_several_tasks=known.has_several_tasks or row.task != known.task,
             )
         return len(self._uncounted) < size_before
 
-    def _begins_call(self, row: AttemptRow, error: ErrorReport, run: RunState) -> bool:
+    def _begins_call(self, row: AttemptRow, run: RunState) -> bool:
         """Return whether an attempt adds to `Failing.calls`. Pass each attempt once, in order."""
         call = row.batch if row.batch and run.option(row.task).joint else row.attempt
-        if call == self._last_call:
-            return False
+        is_new = call != self._last_call
         self._last_call = call
+        return is_new
+
+    def _begins_occasion(self, row: AttemptRow, error: ErrorReport) -> bool:
+        """Return whether a call adds to `Failing.occasions`. Pass each call once, in order."""
         if error.retry_after_secs is None:
             return True
         if row.assigned < self._paused_until:

@@ -40,7 +40,7 @@ def test_a_job_that_only_fails_gets_one_warning(sim, caplog, job):
     job(sim)
     (warning,) = warnings_in(caplog)
     assert warning.startswith("wrong_key() has not succeeded yet, and ")
-    assert "attempts have failed with PermissionError: 401: the key is not valid for row" in warning
+    assert "calls have failed with PermissionError: 401: the key is not valid for row" in warning
 
 
 def test_the_warning_needs_no_wait_and_comes_before_any_task_has_failed(sim, caplog):

@@ -3,14 +3,15 @@
 import pytest
 
 from agentflow.core.control.attempts import Live, LiveAttempts
-from agentflow.core.control.commands import AttemptState, ErrorReport, SubmitRun, TaskOptions
+from agentflow.core.control.commands import AttemptState, ErrorReport, Joint, SubmitRun, TaskOptions
 from agentflow.core.control.runs import AttemptRow, start_run
 from agentflow.core.nodes.first_failures import FirstFailures
 
 
 @pytest.fixture
 def run():
-    command = SubmitRun("", "map", (), ((),) * 64, (TaskOptions(retries=1, function="ask"),), stem="ask")
+    options = TaskOptions(retries=1, function="ask", joint=Joint("ask", 32))
+    command = SubmitRun("", "map", (), ((),) * 64, (options,), stem="ask")
     return start_run("run-1", command.unpacked, "client", 0.0)
 
 
@@ -24,13 +25,13 @@ def fail(run, attempts, batch=0):
 
 def counts(first, run, live=None):
     first.read(run, live or LiveAttempts())
-    return [(each.attempts, each.calls) for each in first.found()]
+    return [(each.calls, each.occasions) for each in first.found()]
 
 
 def test_the_attempts_of_one_call_count_as_one(run):
     fail(run, range(1, 33), batch=1)
     fail(run, range(33, 35))
-    assert counts(FirstFailures(), run) == [(34, 3)]
+    assert counts(FirstFailures(), run) == [(3, 3)]
 
 
 def test_a_quick_failure_counts_only_when_the_earlier_attempts_have_ended(run):
