@@ -59,10 +59,11 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
     # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
     tickets = [ticket for lane in lanes for ticket in lane.tickets_with_tasks()]
     one_of_each = {(each.run.id, origin_of(each.run, each.task)): each for each in tickets}
-    return all(_has_pending_row(each.run, each.task) for each in one_of_each.values())
+    return all(pending_row(each.run, each.task) is not None for each in one_of_each.values())
 
 
-def _has_pending_row(run: RunState, task: int) -> bool:
+def pending_row(run: RunState, task: int) -> int | None:
+    """Return a row of the same map that waits for its dependencies, if there is one."""
     # The rows of a map are adjacent, so only the nearest pending task on each side can tell.
     nearest = run.state.find(StateCode.PENDING, task), run.state.rfind(StateCode.PENDING, 0, task)
-    return any(other >= 0 and _are_of_one_map(run, task, other) for other in nearest)
+    return next((other for other in nearest if other >= 0 and _are_of_one_map(run, task, other)), None)

@@ -473,12 +473,12 @@ class ReadyQueue:
                 for ticket in lane.tickets_with_tasks():
                     yield ticket, lane
 
-    def eldest(self, without: Sequence[Rate | Cap | str] = ()) -> Ticket | None:
-        """Return the ticket that has waited longest, if any, leaving out the tasks with these limits or paused functions."""
+    def eldest(self, without: Sequence[Rate | Cap | Joint | str] = ()) -> Ticket | None:
+        """Return the ticket that has waited longest, if any, leaving out the tasks with these limits, maps or functions."""
         classes = [
             demand
             for demand in self._classes
-            if demand.rate not in without and demand.cap not in without and demand.function not in without
+            if not any(each in without for each in (demand.rate, demand.cap, demand.joint, demand.function))
         ]
         return min((head.ticket for head in self.heads(classes)), key=_AT_AND_NUMBER, default=None)
 
