@@ -9,6 +9,7 @@ from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run, diagnose_task, snapshot_of
 from agentflow.observe.explaining import Explanation, Finding
+from agentflow.observe.passed_batch_size import passed_batch_size
 from agentflow.observe.status import RunStatus, run_status
 from agentflow.observe.status.run_facts import RunFacts
 
@@ -35,7 +36,7 @@ def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
     first, *rest = findings
     # The time adds no finding of its own, because programs read `cause` and `causes` as the state of the final task.
     said = first.said.removeprefix(first.facts.get("failures", "")).lstrip()  # the verdict has named them
-    text = f"{status.explanation} {said}".strip()
+    text = " ".join(filter(None, (status.explanation, passed_batch_size(run.flow, status.ids), said)))
     if first.said and first.cause == "cached" and len(status.ids) == 1:  # there is no time to explain
         text = first.said
     facts = {"bottleneck": status.verdict.bottleneck, **first.facts}
