@@ -285,6 +285,7 @@ def test_the_default_threads_reach_max_running_and_then_have_their_usual_slots(c
 def test_fixed_slots_that_limit_max_running_are_named_once(caplog):
     with af.Cluster(masters=1, workers=1, max_tasks=4) as cluster:
         cluster.map(abs, range(4), max_running=50).wait(SOON)
+        cluster.map(sorted, range(40), batch_size=10, max_running=50).wait(SOON)
         assert "max_running" not in caplog.text
         for _ in range(2):
             cluster.map(abs, range(5), max_running=50).wait(SOON)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections import Counter
 
 from agentflow._util.text import plural
@@ -28,7 +29,8 @@ class SlotShortage:
             cap = options.cap
             if cap is None or options.share is not None or cap in self._reported:
                 continue
-            wanted = min(cap.count, counts[at])
+            calls = math.ceil(counts[at] / options.joint.size) if options.joint else counts[at]
+            wanted = min(cap.count, calls)
             if wanted > 1:  # a single call is not worth reading the cluster's state
                 self._compare(cap, wanted, options.group)
 
