@@ -12,6 +12,7 @@ the backend's driver advances time.
 - `extra_slots` adds slots to the default threads for a large `max_running=`.
 - `telemetry` reads the output of running attempts, and the workers' CPU and memory.
 - `started` decides which assigned tasks are shown as running, and `waiting` accounts for those that wait.
+- `joint_calls` finds the attempts that shared a call because of `batch_size=`.
 - `run_duration` says how long a run took.
 - `custom_nodes` runs custom nodes on a topology.
 - `checks` validates a cluster's arguments before anything is started.

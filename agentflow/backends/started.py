@@ -3,7 +3,8 @@
 The masters mark a task as RUNNING when they assign it, but it may then wait behind the others of its batch, or for its
 worker to start it. Until then it is shown as READY, or as PENDING if it also waits for a dependency.
 
-A batch reports many calls at once, so its first unreported task stands for the call that is in progress.
+A batch reports many calls at once, so its first unreported task stands for the call that is in progress. The rows
+of a map with `batch_size=` share one call, so they all run.
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ class Started:
     Attributes
     ----------
     attempts : dict
-        The attempts that are shown as running.
+        One attempt for each call in progress.
+    rows : dict
+        The attempts that are shown as running, by the one in `attempts` whose call they share. It is the first of them.
     heads : dict
         The first unreported attempt of each slot's batch, and the attempts that run alone.
     waiting : dict
@@ -42,20 +45,25 @@ class Started:
 
     def __init__(self, plane: Plane, unstarted: Container[AttemptId] = ()) -> None:
         self.attempts: dict[AttemptId, Live] = {}
+        self.rows: dict[AttemptId, dict[AttemptId, Live]] = {}
         self.heads: dict[AttemptId, Live] = {}
         self.waiting: dict[AttemptId, tuple[Live, int]] = {}
         assigned = {attempt: (live, 1) for attempt, live in plane.live.singles.items()} | plane.live.ranges
         self._slots: defaultdict[NodeId, set[AttemptId]] = defaultdict(set)
-        previous = 0
+        previous = call = 0
         for attempt, (live, count) in sorted(assigned.items()):  # the attempts of a batch are adjacent
             work = live.batch or attempt
             is_head = work != previous and work not in plane.tables.follows
             if is_head:
                 self.heads[attempt] = live
-            if not is_head or work in unstarted:
+                call = attempt
+            if live.is_carried and not is_head and call in self.attempts:
+                self.rows[call][attempt] = live
+            elif not is_head or work in unstarted:
                 self.waiting[attempt] = live, count
             else:
                 self.attempts[attempt] = live
+                self.rows[attempt] = {attempt: live}
                 self._slots[live.worker.id].add(live.worker.slot_of.get(attempt, attempt))
                 if count > 1:
                     self.waiting[attempt + 1] = msgspec.structs.replace(live, task=live.task + 1), count - 1
@@ -64,6 +72,10 @@ class Started:
         for live, count in self.waiting.values():
             state = StateCode.PENDING if live.run.waiting[live.task] else StateCode.READY
             self._shown[live.run.id].append((live.task, count, state))
+
+    def running(self) -> dict[AttemptId, Live]:
+        """Return the attempts that are shown as running."""
+        return {attempt: live for rows in self.rows.values() for attempt, live in rows.items()}
 
     def busy_slots(self, worker: WorkerState) -> int:
         """Return the number of a worker's slots that have a call in progress.

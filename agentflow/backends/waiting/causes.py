@@ -13,6 +13,7 @@ import msgspec
 
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
+from agentflow.core.control.joint_batches import waits_for_rows
 from agentflow.core.control.placement import TOLERANCE, WorkerState
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
@@ -23,7 +24,8 @@ class Reason(StrEnum):
     """What a task can wait for.
 
     With `SLOTS`, its own run occupies most of them. A `RESOURCE` is in use, or no worker has it. A task is `STARTING` on its
-    way to a worker, while a process starts for it, and in the queue of the user's executor.
+    way to a worker, while a process starts for it, and in the queue of the user's executor. With `batch_size=`, it may
+    wait for more `ROWS` to fill its batch.
     """
 
     OTHER_RUN = auto()
@@ -36,6 +38,7 @@ class Reason(StrEnum):
     RETRY_AFTER = auto()
     LOCK = auto()
     RESOURCE = auto()
+    ROWS = auto()
     BACKOFF = auto()
     NO_LEADER = auto()
     STARTING = auto()
@@ -52,6 +55,7 @@ _TEXTS: Final = {
     Reason.RETRY_AFTER: "the Retry-After of {detail}",
     Reason.LOCK: "the lock {detail}",
     Reason.RESOURCE: "{detail}",
+    Reason.ROWS: "more items to fill a batch",
     Reason.BACKOFF: "the next attempt",
     Reason.NO_LEADER: "a leader",
     Reason.STARTING: "the executor",
@@ -187,6 +191,8 @@ class Moment:
             return Cause(Reason.NO_LEADER)
         if options.function in (self._plane.pauses.of if self._past is None else self._past.paused):
             return Cause(Reason.RETRY_AFTER, _short(options.function))
+        if self._past is None and options.joint and waits_for_rows(self._plane.tables, demand_of(options)):
+            return Cause(Reason.ROWS)
         room, limits = self._room(run, options), self._limits(options)
         # A worker that registers again forgets its earlier life, so in the past a limit is the likelier cause.
         if not room.has_workers and (self._past is None or not limits):
@@ -200,8 +206,10 @@ class Moment:
         if room.has_workers and not room.has_slot:
             is_starting = not room.has_calls and room.largest == run.id and run.id not in self._held
             return Cause(Reason.STARTING) if is_starting else self._slot_holder(run, room)
-        # There was room, so the cause is one that leaves no record: a rate limit's margin, a lock that is held outside
-        # the cluster, a call that was given up, or resources that are reserved for a larger task.
+        # There was room, so the cause is one that leaves no record: an unfilled batch, a rate limit's margin, a lock that
+        # is held outside the cluster, a call that was given up, or resources that are reserved for a larger task.
+        if self._past is not None and options.joint and options.joint.waits_to_fill:
+            return Cause(Reason.ROWS)
         if limits:
             return next(reversed(limits))
         if options.resources:

@@ -6,12 +6,15 @@ Invariant: the times of a passage never decrease, and the passages of one task d
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from math import inf
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
+from agentflow.backends.joint_calls import has_joint_batches, joint_batch_of
 from agentflow.backends.waiting.present import Account
 from agentflow.core.control.commands import AttemptState, CompletedRange
 from agentflow.core.control.runs import AttemptRow, RunState, StateCode
@@ -69,16 +72,37 @@ def passages_of(account: Account, since: float = -inf, until: float = inf) -> It
         if run.submitted_at > until or (run.done and run.finished_at < since):
             continue
         history = _RunHistory(run)
-        yield from _of_ranges(run, since)
-        yield from history.of_rows(since)
-        yield from history.of_unassigned(since)
-        yield from map(history.after_previous, unfinished.get(run.id, ()))
+        passages = chain(
+            _of_ranges(run, since),
+            history.of_rows(since),
+            history.of_unassigned(since),
+            map(history.after_previous, unfinished.get(run.id, ())),
+        )
+        yield from _with_joint_calls(passages) if has_joint_batches(run) else passages
+
+
+def _with_joint_calls(passages: Iterable[Passage]) -> Iterator[Passage]:
+    """Let all rows of a joint batch start with its call. Only the first takes time, so that the call counts once."""
+    batches: defaultdict[AttemptId, list[Passage]] = defaultdict(list)
+    for each in passages:
+        if each.slot and each.run.option(each.task).joint:
+            batches[each.slot].append(each)
+        else:
+            yield each
+    for rows in batches.values():
+        first, *others = rows
+        started = max(min(each.started for each in rows), *(each.assigned for each in rows))
+        finished, freed = max(each.finished for each in rows), max(each.freed for each in rows)
+        yield replace(first, started=started, finished=finished, freed=freed, count=1, calls=None)
+        if first.count > 1:
+            others.append(replace(first, task=first.task + 1, count=first.count - 1))
+        yield from (replace(each, started=started, finished=started, calls=None) for each in others)
 
 
 def _unfinished(account: Account) -> Iterator[Passage]:
     for run, task, count in account.unassigned():
         yield Passage(run, task, run.ready_at[task], run.ready_at[task], count=count)
-    running = {attempt: (live, 1) for attempt, live in account.started.attempts.items()}
+    running = {attempt: (live, 1) for attempt, live in account.started.running().items()}
     for attempt, (live, count) in (running | account.started.waiting).items():
         run, task = live.run, live.task
         if attempt in running or not run.waiting[task]:
@@ -121,6 +145,9 @@ class _RunHistory:
     def of_rows(self, since: float) -> Iterator[Passage]:
         """Yield the passages of the finished attempts that are not in ranges."""
         run, completed, cut_short = self._run, AttemptState.COMPLETED, set()
+        call_ends = (
+            {joint_batch_of(run, row): row.finished for row in run.rows} if has_joint_batches(run) else {}
+        )
         for row in [each for each in run.rows if each.finished >= since or each.state is not completed]:
             task, slot, ready = row.task, row.batch or row.attempt, self._ready(row)
             assigned = max(ready, row.assigned)
@@ -135,7 +162,8 @@ class _RunHistory:
             yield self.after_previous(
                 Passage(run, task, ready, ready, assigned, started, finished, freed, row.worker, slot)
             )
-            self._previous[task] = row
+            # The back-off of a row begins after its whole call, of whose time it has only a share.
+            self._previous[task] = replace(row, finished=call_ends[slot]) if slot in call_ends else row
             if row.state in _FAILURES:
                 self._failures[task] += 1
 

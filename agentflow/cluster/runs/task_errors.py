@@ -15,6 +15,7 @@ from agentflow.core.control.commands import ErrorReport
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Call
+from agentflow.core.scheduling.batch_sizes import batch_sizes_in
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
 from agentflow.execution.submission.batches import JOINED_SUFFIX, failed_item
 from agentflow.execution.task_context.current_task import current_task
@@ -27,6 +28,11 @@ from agentflow.serialization.own_type import with_own_type
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
 _TASK_OF_MAP: Final = re.compile(r"(.*)\[(\d+)\]")
+
+_MAY_BE_OF_BATCH: Final = (
+    "A neighbouring item has the same error. With batch_size=, the items of a call can fail together, so this one may not "
+    "be the cause."
+)
 
 
 class ErrorSource(Protocol):
@@ -121,8 +127,18 @@ class TaskErrors:
             error.add_note(f"It failed{in_call}.")
         if origin is run and (note := process_note(run, at)):
             error.add_note(note)
+        if origin is run and self._may_be_of_batch(at):
+            error.add_note(_MAY_BE_OF_BATCH)
         error.__cause__ = cause
         return error
+
+    def _may_be_of_batch(self, at: int) -> bool:
+        """Return whether a row may have failed together with others. Only the masters know which shared its call."""
+        run = self._run
+        if at not in run.errors or run.ids[at].rpartition("[")[0] not in batch_sizes_in(run.flow):
+            return False
+        neighbours = filter(None, map(run.errors.get, (at - 1, at + 1)))
+        return reason_of(run.errors[at]) in map(reason_of, neighbours)
 
     def _call(self, at: int, offset: int | None = None) -> str:
         """Return the words for a failed task's call, or for that of an item of its chunk, if it has arguments."""

@@ -20,7 +20,7 @@ export function ganttPart(state) {
   }
   const { retried, lost } = data;
   const missing = data.busy.length ? `, the first ${count(ui.rows.length)} drawn singly` : "";
-  const text = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length, "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
+  const text = `${many(Math.max(data.attempts, ui.rows.length) + data.running.length + (data.carried ?? 0), "attempt")}${missing}${retried ? `, ${many(retried, "retry", "retries")}` : ""}${lost ? `, ${count(lost)} lost with a worker` : ""}`;
   const happened = [...data.marks.filter(([, kind]) => kind !== "elected"), ...data.idle].map((each) => each[2]);
   const { zoom, whole, moves } = navigation(state);
   return h("div", { key: "gantt", class: "af-part af-pad" },

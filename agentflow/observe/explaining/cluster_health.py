@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from agentflow._util.text import plural
+from agentflow.core.control.joint_batches import waits_for_rows
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.poison import STILL_CONNECTED
 from agentflow.core.control.runs import StateCode
@@ -267,7 +268,13 @@ def _waiting(snapshot: ClusterSnapshot) -> list[Finding]:
     found += [rate_limited(snapshot, rate, "Tasks are waiting", {}) for rate in used_up]
     reached = [cap for cap in dict.fromkeys(plane.queue.caps()) if not plane.caps.is_open(cap)]
     found += [capped(snapshot, cap, "Tasks are waiting", {}) for cap in reached]
-    eldest = plane.queue.eldest(without=[*used_up, *reached, *plane.pauses.of])
+    # A batch that is filling waits only for other tasks, like a task with dependencies.
+    filling = [
+        each.joint
+        for each in plane.queue.demand_classes()
+        if each.joint and waits_for_rows(plane.tables, each)
+    ]
+    eldest = plane.queue.eldest(without=[*used_up, *reached, *filling, *plane.pauses.of])
     is_reported = False
     for ticket in held_back_tasks(plane):
         finding = why_ready(snapshot, ticket.run, ticket.task, placed=False)

@@ -30,6 +30,8 @@ CAUSES: Final[dict[str, str]] = {
     "in_use": "other tasks are using a resource that the task requires",
     "reserved": "a resource, a lock or a rate limit's next call is reserved for a task that needs more and goes first",
     "next": "a worker is free, and the task is about to start there",
+    "batch_size": "the task waits for more items to fill its batch",
+    "halving": "the task's batch failed, and it waits for that batch to be halved",
     "backoff": "the task failed and will be retried after a delay",
     "not_yet": "the task is postponed and will be called again later",
     "suspect": "workers died while running the task, and another such task is being retried first",

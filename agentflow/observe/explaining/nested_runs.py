@@ -52,7 +52,7 @@ def _follow_waits(snapshot: ClusterSnapshot, attempt: AttemptId) -> tuple[RunId,
     while True:
         run_id, _ = snapshot.waits[attempt]
         seen.add(attempt)
-        inside = [each for each, live in plane.live.items() if live.run.id == run_id]
+        inside = [each for each, live in plane.live.items() if live.run.id == run_id and not live.is_carried]
         if not inside or any(each not in snapshot.waits for each in inside):
             return run_id, False
         if seen.intersection(inside):
@@ -66,9 +66,11 @@ def slot_holders(snapshot: ClusterSnapshot, workers: Iterable[WorkerState]) -> d
     The result is empty if a slot is free or any other task is running there.
     """
     found: dict[AttemptId, RunId] = {}
+    carried = {attempt for attempt, live in snapshot.plane.live.singles.items() if live.is_carried}
     for worker in workers:
-        begun = [each for each in worker.running if each not in snapshot.queued]
-        if worker.open_slots > 0 and len(begun) == len(worker.running):
+        calls = [each for each in worker.running if each not in carried]
+        begun = [each for each in calls if each not in snapshot.queued]
+        if worker.open_slots > 0 and len(begun) == len(calls):
             return {}
         if any(each not in snapshot.waits or snapshot.waits[each][1] for each in begun):
             return {}

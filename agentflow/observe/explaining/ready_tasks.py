@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 from typing import Any, Final
 
@@ -11,6 +12,7 @@ from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.demand import demand_of
+from agentflow.core.control.joint_batches import pending_row
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.observe.explaining.failed_attempts import failed_attempts
@@ -50,6 +52,8 @@ def _why_not_started(snapshot: ClusterSnapshot, run: RunState, task: int, *, pla
     facts: dict[str, Any] = {"task": name, "waited_s": waited_s}
     if cause.reason is Reason.RETRY_AFTER:
         return paused(snapshot, options.function, waits, facts)
+    if cause.reason is Reason.ROWS:
+        return _unfilled(snapshot, run, task, f"{waits} for {cause.text}", facts)
     if limited := _limited(snapshot, run, task, cause, waits, facts):
         rivals = ahead_at_limits(snapshot, queued_task(plane, run, task)).sentences(plane) if placed else ""
         return Finding(limited.cause, limited.said + rivals, limited.facts)
@@ -93,6 +97,22 @@ def _why_not_started(snapshot: ClusterSnapshot, run: RunState, task: int, *, pla
     elif why := held_back(account, cause):  # the slots are taken but idle, so more of them would not help
         text = f"{waited}: {why}."
     return Finding(found.cause, text + (ahead.sentences(plane) if ahead else ""), found.facts)
+
+
+def _unfilled(
+    snapshot: ClusterSnapshot, run: RunState, task: int, waited: str, facts: dict[str, Any]
+) -> Finding:
+    """Report how full the batch of a row is, and name a row that is not ready."""
+    joint, pending = run.option(task).joint, pending_row(run, task)
+    assert joint is not None, "only such a map has rows"
+    assert pending is not None, "rows wait only for pending ones"
+    ready, missing = sum(lane.size for lane in snapshot.plane.queue.lanes_of_map(joint)), run.ids[pending]
+    return Finding(
+        "batch_size",
+        f"{waited}: {ready:,} of {joint.size:,} {'is' if ready == 1 else 'are'} ready, and {missing!r} is waiting for "
+        f"its input. run.explain({missing!r}) gives details.",
+        {**facts, "ready": ready, "batch_size": joint.size, "missing": missing},
+    )
 
 
 def _outage(snapshot: ClusterSnapshot, workers: list[WorkerState]) -> str:
@@ -163,7 +183,13 @@ def rate_limited(snapshot: ClusterSnapshot, rate: Rate, waits: str, facts: dict[
         when = f"in {next_s:.1f} s"
     else:
         next_s, when = None, f"{rate.period:g} s after a running one has been made"
-    rest_s = (queued - 1) // rate.count * rate.period
+    calls = sum(
+        math.ceil(lane.size / (demand.joint.size if demand.joint else 1))
+        for demand, lane in plane.queue.demand_lanes()
+        if demand.rate == rate
+    )
+    in_calls = f", in {plural(calls, 'call')}" if calls < queued else ""
+    rest_s = (calls - 1) // rate.count * rate.period
     rest = f", and the last at least {rest_s:,.0f} s after that" if rest_s >= 1 else ""
     outlook = f"the next can start {when}{rest}"
     if lack := _outage(snapshot, [each for each in plane.workers.values() if each.takes_tasks]):
@@ -171,7 +197,7 @@ def rate_limited(snapshot: ClusterSnapshot, rate: Rate, waits: str, facts: dict[
     return Finding(
         "rate_limit",
         f"{waits} for the rate limit of {rate.function}: {plural(rate.count, 'call')} per {rate.period:g} s in the "
-        f"whole cluster. {plural(queued, 'task is', 'tasks are')} queued for it; {outlook}.",
+        f"whole cluster. {plural(queued, 'task is', 'tasks are')} queued for it{in_calls}; {outlook}.",
         {
             **facts,
             "function": rate.function,
@@ -389,7 +415,7 @@ def _in_use(
     holders = []
     for attempt in closest.running:
         live = snapshot.plane.live[attempt]
-        if name in dict(live.run.option(live.task).resources):
+        if name in dict(live.limits.resources):
             holders.append(live.run.ids[live.task])
     free = round(closest.free[name], 6)
     return Finding(

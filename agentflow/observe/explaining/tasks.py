@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.text import plural
+from agentflow.backends.joint_calls import call_of, rows_of_call
 from agentflow.backends.waiting import Reason
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import AttemptState, TaskKind
@@ -129,6 +130,8 @@ def _pending(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 
 def _doing(run: RunState, task: int) -> str:
+    if run.state[task] == StateCode.READY and run.option(task).joint:
+        return "is ready and waiting for its batch"
     return (
         "is waiting to be called again"
         if _is_postponed(run, task)
@@ -175,6 +178,8 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
+    if halving := _halving(run, task):
+        return halving
     due = min(
         (entry[0] for entry in snapshot.plane.tables.delayed if entry[2] is run and entry[3] == task),
         default=snapshot.now,
@@ -213,6 +218,23 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     )
 
 
+def _halving(run: RunState, task: int) -> Finding | None:
+    """Report that a row is aside, if it is. Between two log entries, that is only while no call has succeeded."""
+    halving = run.halvings.get(run.function(task))
+    for rows in halving.aside.values() if halving else ():
+        if error := next((row.error for row in rows if row.task == task), None):
+            name, most = run.ids[task], run.rules.blind_halvings
+            return Finding(
+                "halving",
+                f"{name!r} was in a call with {plural(len(rows), 'item')} that failed with "
+                f"{with_full_stop(format_error(error))} That batch will be halved to find the items that fail. No call "
+                f"has succeeded yet, so batches are halved one at a time, and they all fail after {most} halvings "
+                "without a success.",
+                {"task": name, "rows": len(rows), "error": error.type},
+            )
+    return None
+
+
 def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int) -> Finding:
     plane, name = snapshot.plane, run.ids[task]
     how = "died" if snapshot.deployment.holds_nodes else "died or stopped responding"
@@ -243,7 +265,9 @@ def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int)
 
 
 def _attempt_of(plane: Plane, run: RunState, task: int) -> tuple[AttemptId, Live]:
-    return next(each for each in plane.live.items() if each[1].run is run and each[1].task == task)
+    """Return the attempt that makes the call of a running task, and the task's own record."""
+    attempt, live = next(each for each in plane.live.items() if each[1].run is run and each[1].task == task)
+    return plane.live.carrier_of(attempt), live
 
 
 def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
@@ -256,8 +280,12 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     run_s = max(0.0, snapshot.now - live.assigned)
     ago = f"{run_s:.1f} s ago (attempt {live.number})"
     account = snapshot.account()
-    if attempt not in account.started.attempts:
-        how = "runs in turn with the other tasks of its batch" if live.batch else "waits for its turn there"
+    is_joint = run.option(task).joint is not None
+    if is_joint and live.batch:
+        ago += f", in a call with {plural(live.worker.batches[live.batch], 'item')}"
+    if not any(each.run is run and each.task == task for each in account.started.running().values()):
+        is_in_turn = live.batch and not is_joint
+        how = "runs in turn with the other tasks of its batch" if is_in_turn else "waits for its turn there"
         if why_held := held_back(account, cause := account.cause(run, task)):
             how = f"waits for {cause.text}: {why_held}"
         text = f"{name!r} was assigned to {live.worker.id} {ago}, and {how}."
@@ -372,7 +400,8 @@ def _previous_leader(snapshot: ClusterSnapshot, name: TaskId, live: Live) -> lis
 
 def leaked(snapshot: ClusterSnapshot, run: RunState, task: int) -> list[Finding]:
     """Report abandoned attempts that are still running in a thread."""
-    rows = {row.attempt: row for row in run.history if row.task == task and row.attempt in snapshot.overdue}
+    calls = {call_of(run, row): row for row in run.history if row.task == task}
+    rows = {call: row for call, row in calls.items() if call in snapshot.overdue}
     if not rows:
         return []
     row = rows[max(rows)]
@@ -405,10 +434,12 @@ def completed(run: RunState, task: int) -> Finding:
         )
     tries = f" on attempt {row.number}" if row.number > 1 else ""
     grown = "; its result is that of the workflow it returned" if run.kind(task) is TaskKind.JOIN else ""
-    took = row.finished - row.started
+    rows = rows_of_call(run, row)
+    took = sum(each.finished - each.started for each in rows)
+    shared = f", in a call with {len(rows):,} items" if len(rows) > 1 else ""
     return Finding(
         "completed",
-        f"{name!r} completed on {row.worker}{tries} in {took:.3f} s{grown}.",
+        f"{name!r} completed on {row.worker}{tries} in {took:.3f} s{shared}{grown}.",
         {"task": name, "worker": row.worker, "tries": row.number, "run_s": took},
     )
 
@@ -450,6 +481,8 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             {**facts, "deaths": deaths, "is_silent": is_silent},
         )
     after = f" after {plural(tries, 'attempt')}" if tries else ""
+    if last is not None and (size := len(rows_of_call(run, last))) > 1:
+        after += f", in a call with {size:,} items"
     if last is not None and last.state is AttemptState.TIMED_OUT:
         return Finding(
             "timed_out",

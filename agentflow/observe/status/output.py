@@ -28,7 +28,7 @@ def latest_attempt(backend: BackendView, run: RunId, task: int) -> AttemptStatus
         if tables is None or task >= len(tables.ready_at) or tables.ready_at[task] < 0:
             return None
         started = Started(plane, telemetry.unstarted())
-        running = (each for each in running_attempts(started, tables, telemetry) if each.task == task)
+        running = (each for each in running_attempts(started, tables, telemetry) if task in each.tasks)
         ended = (finished_attempt(row, (), telemetry) for row in reversed(tables.history) if row.task == task)
         return next(running, None) or next(ended, None)
 

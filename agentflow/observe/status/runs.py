@@ -126,20 +126,20 @@ def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, A
 def running_attempts(
     started: Started, run: RunState, telemetry: Telemetry = NO_TELEMETRY
 ) -> list[AttemptStatus]:
-    """Describe the attempts that are in progress. Call it on the loop.
+    """Describe the calls that are in progress. Call it on the loop.
 
     `telemetry` provides their output and progress; call its `refresh_output` first, off the loop.
     """
     found = []
     for attempt, live in started.attempts.items():
         if live.run is run:
-            output = telemetry.output(live.worker.id, attempt)
+            output = telemetry.output(live.worker.id, live.batch if live.is_carried else attempt)
             # It may have waited for admission long after it was assigned.
             began = max(live.assigned, telemetry.began_at(live.batch or attempt))
             place = live.task, live.number, live.worker.id, "RUNNING", began, None
-            found.append(
-                AttemptStatus(*place, "", 0.0, "" if output is None else output.text, *_amounts(output))
-            )
+            stdout = "" if output is None else output.text
+            _, *carried = (each.task for each in started.rows[attempt].values())
+            found.append(AttemptStatus(*place, "", 0.0, stdout, *_amounts(output), carried=tuple(carried)))
     return found
 
 

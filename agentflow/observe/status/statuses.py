@@ -231,6 +231,8 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
         As in the `attempts` table.
     batch : int
         The batch in which it ended, or 0.
+    carried : tuple of int
+        The other tasks that share its call because of `batch_size=`, if it stands for their attempts too, as while it runs.
     """
 
     task: int
@@ -247,6 +249,12 @@ class AttemptStatus(msgspec.Struct, frozen=True, gc=False):
     total: float | None = None
     peak_memory_bytes: int | None = None
     batch: int = 0
+    carried: tuple[int, ...] = ()
+
+    @property
+    def tasks(self) -> tuple[int, ...]:
+        """Its own task and the `carried` ones."""
+        return self.task, *self.carried
 
     def seconds(self, now: float) -> float:
         """Return how long the attempt took, or has taken so far."""

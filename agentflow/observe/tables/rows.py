@@ -180,8 +180,9 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `tasks` table."""
     plane, telemetry = source.plane(), source.telemetry()
     calls = Started(plane, telemetry.unstarted())
-    live = {(each.run.id, each.task): each for each in calls.attempts.values()}
-    attempts = dict(zip(live, calls.attempts, strict=True))
+    running = calls.running()
+    live = {(each.run.id, each.task): each for each in running.values()}
+    attempts = dict(zip(live, map(plane.live.carrier_of, running), strict=True))
     for run in _runs(plane, only):
         states = calls.states(run)
         last = {row.task: row for row in run.history}
@@ -225,7 +226,7 @@ def task_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
 def attempt_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]]:
     """Yield the rows of the `attempts` table: finished attempts in order of finishing, then running ones."""
     plane, telemetry = source.plane(), source.telemetry()
-    running = Started(plane, telemetry.unstarted()).attempts
+    running = Started(plane, telemetry.unstarted()).running()
     for run in _runs(plane, only):
         for row in run.history:
             stdout, output = final_output(row, telemetry)
@@ -250,10 +251,12 @@ def attempt_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]
             )
         for attempt, live in running.items():
             if live.run is run:
-                output = telemetry.output(live.worker.id, attempt)
+                output = telemetry.output(live.worker.id, plane.live.carrier_of(attempt))
+                # As when the call has ended, only its first row has the text.
+                stdout = "" if output is None or live.is_carried else output.text
                 yield (
                     *(run.ids[live.task], live.number, "RUNNING", live.worker.id, None, None),
-                    *("" if output is None else output.text, None, None, None, live.assigned, None, run.id),
+                    *(stdout, None, None, None, live.assigned, None, run.id),
                     *(attempt, run.function_name(live.task, attempt) or None, _progress(output), None),
                 )
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 from statistics import median_low
 from typing import Final
 
+from agentflow.backends.joint_calls import has_joint_batches
 from agentflow.core.control.runs import AttemptRow, RunState
 from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.bottlenecks import CHUNK_SECS, ITEM_SECS, chunksize_for, is_map
@@ -43,7 +44,7 @@ def _chunks(run: RunState, slots: int) -> str:
     """Return `chunksize=` if the latest calls of a map were shorter than their scheduling."""
     # Tasks that are not batched have a limit or a lock, which chunks would change.
     rows = [each for each in run.history[-SAMPLE:] if each.batch and not each.is_cached]
-    if len(rows) < SAMPLE / 2 or not is_map(run.ids, run.dependencies):
+    if len(rows) < SAMPLE / 2 or not is_map(run.ids, run.dependencies) or has_joint_batches(run):
         return ""
     took = list(map(_secs, rows))
     # A few long calls among them may be what takes the time.

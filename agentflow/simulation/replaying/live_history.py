@@ -11,9 +11,11 @@ import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from agentflow.backends.custom_nodes import NodeFactory
+from agentflow.backends.joint_calls import joint_batch_of
 from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.cluster.api import ClusterAPI, backend_of
@@ -319,12 +321,16 @@ def _first_priority(run: RunState, task: int) -> int:
 
 def _submit(run: RunState) -> Do:
     """Return an action that submits placeholder tasks with the same graph and durations as a run."""
-    times = {row.task: row.finished - row.started for row in run.history}  # of the last attempt at each
+    last = {row.task: row for row in run.history}
+    times = {task: row.finished - row.started for task, row in last.items()}
+    # The rows of a joint batch each have a share of its time, so they must follow one another to take as long.
+    rows = sorted((batch, task) for task, row in last.items() if (batch := joint_batch_of(run, row)))
+    after = {task: [before] for (other, before), (batch, task) in pairwise(rows) if other == batch}
     tasks = [
         TaskNode(
             name,
             priority=_first_priority(run, task),
-            dependencies=[run.ids[other] for other in run.dependencies[task]],
+            dependencies=[run.ids[other] for other in (*run.dependencies[task], *after.get(task, ()))],
             estimated_duration_secs=max(0.0, times.get(task, 0.0)),
             group=run.option(task).group,
             resources=dict(run.option(task).resources),

@@ -24,6 +24,7 @@ from agentflow.notebook.reprs import cluster_text
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import CAUSES, Finding, Machines
 from agentflow.observe.explaining.cluster_health import diagnose
+from agentflow.observe.waits import stretches_of
 
 SHOWN = set()
 
@@ -373,6 +374,33 @@ def test_a_task_in_back_off_says_until_when_and_why(sim):
     assert (said.tries, said.tries_most, said.error) == (1, 3, "ValueError")
     sim.run_to(said.until + 0.1)
     assert run.explain("boom").cause == "running"
+    return said
+
+
+@shows("halving")
+def test_a_row_that_is_aside_waits_for_its_batch_to_be_halved(sim):
+    run = sim.map(boom, range(16), batch_size=8, duration=10)
+    sim.run_for(15)
+    said = run.explain("boom[15]")
+    assert said.startswith(
+        "'boom[15]' was in a call with 8 items that failed with ValueError: boom. That batch will"
+    )
+    return said
+
+
+@shows("batch_size")
+def test_a_row_waits_for_its_batch_to_fill_and_that_is_no_problem_of_the_cluster(sim):
+    flow = af.Workflow()
+    flow.map(sorted, [flow.add(int, duration=secs) for secs in (1, 1, 100)], batch_size=8)
+    run = sim.submit(flow)
+    sim.run_for(30)
+    said = run.explain("sorted[0]")
+    assert (
+        "for more items to fill a batch: 2 of 8 are ready, and 'sorted[2]' is waiting for its input" in said
+    )
+    assert sim.diagnose().cause == "well"
+    history = stretches_of(sim._backend, sim._backend.plane().runs[run.id])
+    assert history[-1].cause.text == "more items to fill a batch"
     return said
 
 

@@ -21,6 +21,15 @@ def test_a_run_too_large_to_explain_is_advised_from_a_sample(monkeypatch, secs, 
         assert advice.halving_option(progress_of(run), waited_s=2) == option
 
 
+def test_a_map_with_batch_size_is_not_advised_to_use_chunks(monkeypatch):
+    monkeypatch.delattr(advice, "run_status")
+    monkeypatch.setattr(advice, "SAMPLE", 200)
+    monkeypatch.setattr(advice, "_secs", lambda row: 2e-6)
+    with af.Cluster(masters=1) as cluster:
+        run = cluster.map(sorted, range(400), batch_size=50).wait()
+        assert advice.halving_option(progress_of(run), waited_s=0) == ""
+
+
 def test_the_line_shows_the_advice_during_the_wait_and_after_it(monkeypatch):
     texts, advised = [], threading.Event()
 

@@ -236,6 +236,7 @@ class RunScene(Scene):
         self._note_busy(analysis.finished[max(known, len(self._rows)) :], begun)
         first = 0 if is_done else sent
         running = [self._running_row(each, begun) for each in seen.running[:RUNNING]]
+        carried = sum(len(each.carried) for each in seen.running)
         counts = [seen.states.count(state) for state in StateCode]
         if 1 in seen.cached:
             read_cache_hits(progress_of(run))
@@ -265,7 +266,8 @@ class RunScene(Scene):
             "busy": self._busy,
             "attempts": len(analysis.finished),
             "running": running,
-            "partial": round(sum(each.progress or 0.0 for each in seen.running), 4),
+            **({"carried": carried} if carried else {}),
+            "partial": round(sum((each.progress or 0.0) * len(each.tasks) for each in seen.running), 4),
             "marks": self._marks(reading, begun, seen),
             "workers": list(self._workers),
             **summary,

@@ -113,7 +113,7 @@ class RunAnalysis:
             ],
             "critical": list(status.critical[:CHAIN]),
             "critical_s": round(critical_secs(status), 5),
-            "retried": sum(each.number > 1 for each in tries),
+            "retried": sum(len(each.tasks) for each in tries if each.number > 1),
             "lost": sum(each.state == "LOST" for each in tries),
             "fills": {self.numbers[name]: fill for name, fill in self.colours.items()},
             "legend": legend_entries(times, self.colours, status.places),

@@ -104,7 +104,7 @@ def task_table(
 def _rows(
     ids: Sequence[str], states: bytes, seen: RunAnalysis, submitted: float, now: float
 ) -> Iterator[_Row]:
-    last = {each.task: each for each in (*seen.finished, *seen.running)}
+    last = {task: each for each in (*seen.finished, *seen.running) for task in each.tasks}
     words = [WORDS[state] for state in STATES]
     for task, (name, state, function) in enumerate(zip(ids, states, seen.functions, strict=False)):
         each = last.get(task)

@@ -159,7 +159,10 @@ def _failures(run: Measures) -> str:
     """Count what had to be repeated. Which calls of a lost batch had begun is unknown, so it counts as one."""
     batches = {each.batch for each in run.repeated if _is_of_lost_batch(each)}
     counts = [plural(len(batches), "lost batch", "lost batches")] if batches else []
-    if attempts := [each for each in run.repeated if not _is_of_lost_batch(each)]:
+    others = [each for each in run.repeated if not _is_of_lost_batch(each)]
+    if joint := sum(each.task in run.setting.batch_sizes for each in others):
+        counts.append(plural(joint, "failed call"))
+    if attempts := [each for each in others if each.task not in run.setting.batch_sizes]:
         tasks = {each.task for each in attempts}
         whose = _name(run, min(tasks)) if len(tasks) == 1 else plural(len(tasks), "task")
         noun = "lost attempt" if all(each.state == "LOST" for each in attempts) else "failed attempt"
@@ -205,7 +208,8 @@ def _start_secs(run: Measures) -> float:
 def _tiny_calls(run: Measures) -> Iterator[Bottleneck]:
     status, executor = run.run, run.setting.executor
     limit = TINY_UNBATCHED_SECS if executor == "other" else TINY_SECS
-    tiny = [secs for secs in run.took.values() if secs < limit]
+    # A map with `batch_size=` cannot have chunks.
+    tiny = [secs for task, secs in run.took.items() if secs < limit and task not in run.setting.batch_sizes]
     if executor == "simulated" or len(tiny) < max(MANY_CALLS, 0.9 * len(run.took)):
         return
     others = [each for each in status.tries if run.took[each.task] >= limit]
@@ -295,7 +299,7 @@ def gil(run: Measures) -> Iterator[Bottleneck]:
     is_at_limit = COMPUTING_SHARE < used <= GIL_CORES * setting.gils or not run.is_measured
     if not (has_competed and is_at_limit):
         return
-    usable = min(setting.cores, len(tries) if status.done else len(status.ids))
+    usable = min(setting.cores, len(tries) if status.done else run.calls_needed)
     on_path = set(status.critical)
     serial_secs = sum(each.cpu_s for each in tries if each.task in on_path)
     saved = secs - max(secs * setting.gils / usable, serial_secs) - setting.result_bytes / SENT_BYTES_PER_SEC
@@ -325,7 +329,7 @@ def _slots(run: Measures) -> Iterator[Bottleneck]:
     setting = run.setting
     if setting.executor == "other" or not (run.is_measured and run.call_secs):
         return
-    saved, wanted = _saved_by_starting(run, Reason.SLOTS), min(MORE_SLOTS * setting.slots, len(run.run.ids))
+    saved, wanted = _saved_by_starting(run, Reason.SLOTS), min(MORE_SLOTS * setting.slots, run.calls_needed)
     # Many calls that share a few cores each compute for only a small part of their time.
     is_waiting = run.is_mostly_waiting and not (run.fills_gils or run.fills_cores)
     if setting.cores and not is_waiting:
@@ -403,7 +407,9 @@ def _straggler(run: Measures) -> Iterator[Bottleneck]:
     tries = run.by_function[status.functions[slowest]]
     siblings = {each.task for each in tries}
     is_running = any(each.task == slowest and each.state == "RUNNING" for each in tries)
-    fact = f"{_name(run, slowest)} {'has been running for' if is_running else 'took'} {seconds(run.took[slowest])}"
+    is_joint = slowest in run.setting.batch_sizes
+    subject = f"The batch of {_name(run, slowest)}" if is_joint else _name(run, slowest)
+    fact = f"{subject} {'has been running for' if is_running else 'took'} {seconds(run.took[slowest])}"
     slow = siblings
     if len(siblings) > 1:
         typical = median_low([run.took[task] for task in siblings])
@@ -429,7 +435,8 @@ def _straggler(run: Measures) -> Iterator[Bottleneck]:
         fact += f", and the run waited {seconds(alone_secs)} for {notable:,} such stragglers"
     else:
         fact += f", and ran alone for {seconds(alone_secs)}"
-    remedy = f"Splitting that work into several tasks would let the idle slots share it{_on_processes(run)}"
+    change = "with a smaller batch_size=" if is_joint else "into several tasks"
+    remedy = f"Splitting that work {change} would let the idle slots share it{_on_processes(run)}"
     if is_running and run.setting.executor in ("threads", "processes"):
         remedy += f"; run.explain({_name(run, slowest)}) shows where it is"
     saved = min(alone_secs * (1 - notable / run.setting.slots), run.spare_secs)

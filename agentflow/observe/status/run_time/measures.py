@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
+import math
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Final, Literal
@@ -17,6 +18,7 @@ from agentflow.execution.telemetry.losses import Losses
 from agentflow.observe.explaining.failed_attempts import FailedAttempts
 from agentflow.observe.status.run_time.standstill import Standstill
 from agentflow.observe.status.run_time.timeline import covered_secs, run_clock, without_pauses
+from agentflow.observe.status.run_time.whole_calls import with_whole_calls
 from agentflow.observe.status.statuses import BAD_ENDS, AttemptStatus, RunStatus
 
 COMPUTING_SHARE: Final = 0.6
@@ -70,6 +72,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         What stops it at present.
     failed : FailedAttempts
         Its failures, and whether it is being refused.
+    batch_sizes : mapping
+        The `batch_size=` of each task that has one.
     """
 
     stretches: Sequence[Stretch] = ()
@@ -93,6 +97,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     placements: Placements | None = None
     standstill: Standstill | None = None
     failed: FailedAttempts = FailedAttempts()
+    batch_sizes: Mapping[int, int] = {}
 
 
 class Measures:
@@ -111,6 +116,8 @@ class Measures:
     """
 
     def __init__(self, status: RunStatus, setting: Setting) -> None:
+        if setting.batch_sizes:
+            status = with_whole_calls(status, setting.batch_sizes)
         status = _without_unknown_times(status)
         self.run = run = without_pauses(status)
         self.setting = setting
@@ -187,6 +194,13 @@ class Measures:
         """Return the number of a function's attempts, except the interrupted ones that have no duration."""
         attempts = self.by_function[function]
         return sum(not _is_interrupted(each) or each.finished != each.started for each in attempts)
+
+    @property
+    def calls_needed(self) -> int:
+        """The number of calls that all tasks need, if none fails."""
+        rows = Counter(self.setting.batch_sizes.values())
+        batches = sum(math.ceil(count / size) for size, count in rows.items())
+        return len(self.run.ids) - rows.total() + batches
 
     @property
     def lacks_cores(self) -> bool:

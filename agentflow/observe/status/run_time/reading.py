@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from agentflow.backends.backend import BackendView
+from agentflow.backends.joint_calls import has_joint_batches
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling.tasks import TaskPriority
@@ -58,8 +59,15 @@ def setting_of(backend: BackendView, run_id: RunId, placements: Placements | Non
         placements=placements,
         standstill=standstill_of(backend, run_id),
         failed=failed_attempts(run),
+        batch_sizes=_batch_sizes(run),
     )
     return setting if placements is None else _with_options(setting, placements)
+
+
+def _batch_sizes(run: RunState) -> dict[int, int]:
+    if not has_joint_batches(run):
+        return {}
+    return {task: joint.size for task in range(len(run.ids)) if (joint := run.option(task).joint)}
 
 
 def _was_absent(worker: WorkerState, at: float) -> bool:

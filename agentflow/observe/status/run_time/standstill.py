@@ -13,8 +13,8 @@ from agentflow.ids import AttemptId, RunId
 from agentflow.observe.diagnosis import snapshot_of
 from agentflow.observe.explaining import ClusterSnapshot
 
-_BETWEEN_CALLS: Final = (Reason.SLOTS, Reason.CORES, Reason.GIL, Reason.STARTING)
-"""What tasks wait for in the moment between two calls of a run that makes progress."""
+_BETWEEN_CALLS: Final = (Reason.SLOTS, Reason.CORES, Reason.GIL, Reason.STARTING, Reason.ROWS)
+"""What tasks wait for between two calls of a run that makes progress."""
 
 _PASSING: Final = (
     Reason.OTHER_RUN,
