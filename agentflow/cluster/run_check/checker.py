@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.cluster.run_check.changes import Change, Changes
 from agentflow.cluster.run_check.closeness import Closeness
+from agentflow.cluster.run_check.companies import Companies, Rows
 from agentflow.cluster.run_check.comparison import Absent, Mismatch
 from agentflow.cluster.run_check.findings import Cause, Finding, Names, Wording, step_texts, with_cause
 from agentflow.cluster.run_check.outcomes import Outcomes, Raised, ReturnedCalls, Traces, compare_outcomes
@@ -28,6 +29,12 @@ CONFIRMATIONS: Final = 3
 
 MAX_CONFIRMATIONS: Final = 10
 """The same for the first doubtful call of a function that has skipped places, and so is more likely to be random."""
+
+BATCH_TRIALS: Final = 3
+"""With `batch_size=`, how many differing results of a function and source are also repeated in their whole batches."""
+
+MAX_PEERS: Final = 8
+"""How many results of a row's company are read to learn the scale of its rounding."""
 
 OnProgress: TypeAlias = Callable[[int, int, float], None]
 """Is told before each call how many of how many calls are done, and the expected seconds of the next. It may raise."""
@@ -54,7 +61,8 @@ def check_run(run: RunProgress, names: Names, sample: int | None, on_progress: O
     changes = Changes(run, survey)
     change_of = {task: changes.of(task) for task in {each.target.task for each in chosen}}
     with contextlib.closing(Outcomes(run, survey, chosen)) as outcomes:
-        judge = _Judge(outcomes, Wording(run, survey, names))
+        companies = Companies(survey, (each.target.task for each in chosen))
+        judge = _Judge(outcomes, companies, Wording(run, survey, names))
         for done, (target, group) in enumerate(chosen):
             judge.before_call = functools.partial(
                 on_progress, done, len(chosen), survey.expected_secs(target)
@@ -85,7 +93,7 @@ class _Difference(NamedTuple):
 class _Judge:
     """Compares the outcomes of calls in the run with those here, and collects the `tally`. The checking thread owns it."""
 
-    def __init__(self, outcomes: Outcomes, wording: Wording) -> None:
+    def __init__(self, outcomes: Outcomes, companies: Companies, wording: Wording) -> None:
         self.tally = Tally()
         self.before_call: Callable[[], None] = lambda: None
         self._outcomes = outcomes
@@ -94,6 +102,12 @@ class _Judge:
         self._differences: collections.Counter[Function] = collections.Counter()
         self._doubted: set[Function] = set()
         """The functions that have had their `MAX_CONFIRMATIONS`."""
+        self._companies = companies
+        self._unread: dict[int, dict[Function | None, list[Any]]] = {}
+        """For each row yet to be judged, its outcomes in the calls that were made for other rows, by their `loop`."""
+        self._judged: set[int] = set()
+        self._batch_trials: collections.Counter[GroupKey] = collections.Counter()
+        self._batch_dependent: set[GroupKey] = set()
 
     def examine(self, target: Target, group: GroupKey, change: Change) -> None:
         """Repeat one call, and record whether it agrees with the run."""
@@ -102,6 +116,8 @@ class _Judge:
         except AgentflowError as error:  # those of the function itself are outcomes
             finding = self._wording.unavailable(target, group, error)
         self.tally.add(group, finding)
+        self._judged.add(target.task)
+        self._unread.pop(target.task, None)
 
     def _compare(self, target: Target, group: GroupKey, change: Change) -> Finding | None:
         function = group.function
@@ -114,17 +130,18 @@ class _Judge:
         follows_earlier = self._outcomes.follows_earlier_call(target, function)
         here = self._call(target, function)
         self.tally.repeated[group] += 1
+        self.tally.rows += bool(self._companies.of(target.task))
         if in_run is not None:
             self.tally.with_values.add(function)
         if group.source is Source.REUSE and type(here) is ReturnedCalls:
             return self._wording.reused_workflow(target, group)
-        mismatch = compare_outcomes(in_run, here)
+        mismatch = self._mismatch(target, in_run, here)
         in_loop = Absent.ABSENT
         if mismatch is not None and follows_earlier:
             finding = self._on_shared_argument(target, group, mismatch)
             in_loop = CopyContext().copy_all(here)
             here = self._call(target)  # with its own copies, as in the run
-            if (mismatch := compare_outcomes(in_run, here)) is None:
+            if (mismatch := self._mismatch(target, in_run, here)) is None:
                 if finding.cause is Cause.UNCLEAR:
                     return finding
                 return self._confirmed(_Difference(target, group, change, in_run, here, in_loop), finding)
@@ -144,18 +161,36 @@ class _Judge:
             return self._confirmed(_Difference(target, group, change, in_run, here, in_loop), finding)
         return finding
 
+    def _mismatch(self, target: Target, in_run: Any, here: Any) -> Mismatch | None:
+        mismatch = compare_outcomes(in_run, here)
+        if mismatch is None or not (peers := self._peers(target)):
+            return mismatch
+        rest = Variation(here, peers).compare_rest(in_run, here)
+        return rest and min(mismatch, rest, key=lambda each: each.closeness)
+
+    def _peers(self, target: Target) -> list[Any]:
+        return [self._outcomes.in_run(Target(task)) for task in self._companies.of(target.task)[:MAX_PEERS]]
+
     def _on_shared_argument(self, target: Target, group: GroupKey, mismatch: Mismatch) -> Finding:
         cause = Cause.UNCLEAR if mismatch.closeness is Closeness.UNCLEAR else Cause.SHARED_ARGUMENT
         return self._wording.finding(target, group, cause, mismatch)
 
     def _confirmed(self, difference: _Difference, finding: Finding) -> Finding | None:
+        """Repeat a call that differs, and return the finding that its repeats support."""
+        variation = Variation(difference.here, self._peers(difference.target))
+        found = self._if_steady(difference, finding, variation)
+        is_row = bool(self._companies.of(difference.target.task))
+        if is_row and found and found.cause in (Cause.SOURCE, Cause.MAY_HAVE_CHANGED):
+            return self._try_batch(difference, found, variation)
+        return found
+
+    def _if_steady(self, difference: _Difference, finding: Finding, variation: Variation) -> Finding | None:
         """Return the finding of a difference if the function agrees with itself, and else judge what is left."""
         target, group = difference.target, difference.group
         times = 1 if self._differences[group.function] else CONFIRMATIONS
         self._differences[group.function] += 1
         # One call has been made, so a memo is filled and a seed is set. Only a generator or a counter moves on.
         before = self._outcomes.traces(target)
-        variation = Variation(difference.here)
         unsteady = self._unsteadiness(target, group, variation, times)
         if cause := _cause_in_traces(before, self._outcomes.traces(target)):
             return unsteady or with_cause(finding, cause)  # any place may then agree or differ by chance
@@ -173,8 +208,7 @@ class _Judge:
         unsteady = None
         while variation.repeats < limit and variation.has_rest:
             if variation.repeats >= times:
-                mismatch = variation.compare_rest(difference.in_run, variation.result)
-                differs = mismatch is not None and mismatch.closeness is Closeness.DIFFERENT
+                differs = _is_different(variation.compare_rest(difference.in_run, variation.result))
                 if not (differs or variation.is_irregular):
                     break
                 self._doubted.add(function)
@@ -205,11 +239,65 @@ class _Judge:
                 return self._wording.finding(target, group, Cause.UNSTEADY, mismatch)
         return None
 
+    def _try_batch(self, difference: _Difference, finding: Finding, variation: Variation) -> Finding | None:
+        """Call a row that steadily differs in its batch of the run, to learn whether the other items are the cause."""
+        target, group, _, in_run, here, _ = difference
+        if group in self._batch_dependent:
+            return self._wording.on_batch(finding, target, Cause.BATCH)
+        task = target.task
+        company = self._companies.of(task)
+        batch = self._companies.batch_of(task)
+        # A row that has failed was usually alone, so its batch costs little.
+        has_had_trials = self._batch_trials[group] >= BATCH_TRIALS and not group.has_failed
+        if batch == company or has_had_trials:
+            return finding
+        self._batch_trials[group] += 1
+        in_batch = self._call_rows(batch)[task]
+        is_as_in_run = not _is_different(variation.compare_rest(in_run, in_batch))
+        if is_as_in_run and type(in_run) is Raised and type(here) is Raised:
+            return None  # it fails in both lists, and the message describes the list
+        # An error, or any odd answer to a list of one, counts only if it explains the run's.
+        is_telling = is_as_in_run or (len(batch) > 1 and type(in_batch) is not Raised)
+        if not (is_telling and _is_different(variation.compare_rest(in_batch, here))):
+            return finding
+        # The lists take turns, so that neither chance nor a change over time passes for their effect.
+        for rows, earlier in ((company, variation.result), (batch, in_batch)):
+            mismatch = variation.compare_rest(earlier, self._call_rows(rows)[task])
+            if mismatch and _is_different(mismatch):
+                return self._wording.finding(target, group, Cause.UNSTEADY, mismatch)
+        if len(batch) == 1:
+            return self._wording.on_batch(finding, target, Cause.LIST_OF_ONE)
+        if not group.has_failed:
+            self._batch_dependent.add(group)
+        return self._wording.on_batch(finding, target, Cause.BATCH)
+
     def _call(self, target: Target, loop: Function | None = None) -> Any:
+        if company := self._companies.of(target.task):
+            return self._next_in_company(target.task, company, loop)
         self.before_call()
         outcome = self._outcomes.here(target, loop)
         self.tally.calls += 1
         return outcome
+
+    def _next_in_company(self, task: int, company: Rows, loop: Function | None) -> Any:
+        """Return one more outcome of a row. Each call of a company serves all its rows."""
+        if unread := self._unread.get(task, {}).get(loop):
+            return unread.pop(0)
+        outcomes = self._call_rows(company, loop)
+        for other, outcome in outcomes.items():
+            if other != task and other not in self._judged and self._companies.of(other) == company:
+                self._unread.setdefault(other, {}).setdefault(loop, []).append(outcome)
+        return outcomes[task]
+
+    def _call_rows(self, rows: Rows, loop: Function | None = None) -> dict[int, Any]:
+        self.before_call()
+        outcomes = self._outcomes.together(rows, loop)
+        self.tally.lists.append(len(rows))
+        return dict(zip(rows, outcomes, strict=True))
+
+
+def _is_different(mismatch: Mismatch | None) -> bool:
+    return mismatch is not None and mismatch.closeness is Closeness.DIFFERENT
 
 
 def _apparent_cause(mismatch: Mismatch, in_run: Any, here: Any, change: Change) -> Cause:

@@ -15,7 +15,13 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.text import a_kind
-from agentflow.cluster.run_check.closeness import Closeness, closeness_of, closeness_of_arrays
+from agentflow.cluster.run_check.closeness import (
+    SCALE_MAX,
+    Closeness,
+    closeness_of,
+    closeness_of_arrays,
+    scale_of_singles,
+)
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.code_origin import is_local
@@ -83,8 +89,10 @@ _Part: TypeAlias = tuple[Any, Any, str, *tuple[Any, ...]]
 """The corresponding parts of two values, followed by the template and the keys of their `Step`."""
 
 
-def compare(first: Any, second: Any) -> Mismatch | None:
+def compare(first: Any, second: Any, scale_max: float = SCALE_MAX) -> Mismatch | None:
     """Return the first certain difference, or else the first unclear place, or None if two values are the same.
+
+    `scale_max` is that of `closeness_of`.
 
     Examples
     --------
@@ -93,7 +101,7 @@ def compare(first: Any, second: Any) -> Mismatch | None:
     >>> [step.keys for step in found.place], found.first, found.second
     ([('a',), (1,)], 2, 3)
     """
-    return _Comparison().of(first, second)
+    return _Comparison(scale_max).of(first, second)
 
 
 def without_addresses(text: str) -> str:
@@ -104,12 +112,14 @@ def without_addresses(text: str) -> str:
 class _Comparison:
     """One comparison. It remembers the pairs that it has entered, because values may have cycles and shared parts."""
 
-    def __init__(self) -> None:
+    def __init__(self, scale_max: float) -> None:
+        self._scale_max = scale_max
         self._found: dict[tuple[int, int], Mismatch | None] = {}
         self._entered: list[Any] = []
         """Keeps those pairs alive, so that no temporary object reuses an id."""
 
-    def of(self, first: Any, second: Any) -> Mismatch | None:
+    def of(self, first: Any, second: Any, scale: float = 0.0) -> Mismatch | None:
+        """Compare two values. For two floats, `scale` is the `scale_of_singles` in their sequences."""
         if first is second:
             return None
         kind = type(first)
@@ -118,7 +128,7 @@ class _Comparison:
         if kind in _EXACT:
             return None if first == second else _different(first, second)
         if kind is float or kind is complex:
-            return _graded(closeness_of(first, second), first, second)
+            return _graded(closeness_of(first, second, scale, self._scale_max), first, second)
         pair = id(first), id(second)
         if pair not in self._found:
             self._found[pair] = None
@@ -133,10 +143,10 @@ class _Comparison:
                 self._found[pair] = _unclear(first, second, f"reading it raised {type(error).__name__}")
         return self._found[pair]
 
-    def _of_parts(self, parts: Iterable[_Part]) -> Mismatch | None:
+    def _of_parts(self, parts: Iterable[_Part], scale: float = 0.0) -> Mismatch | None:
         unclear = None
         for first, second, *step in parts:
-            if (found := self.of(first, second)) is None:
+            if (found := self.of(first, second, scale)) is None:
                 continue
             if found.closeness is Closeness.DIFFERENT:
                 return found.within(*step)
@@ -190,7 +200,8 @@ class _Comparison:
             return self._of_parts(zip(first, second, [".{}"] * len(fields), fields, strict=True))
         if isinstance(first, _SEQUENCES):
             pairs = enumerate(zip(first, second, strict=False))
-            items = self._of_parts((one, other, "[{}]", at) for at, (one, other) in pairs)
+            scale = scale_of_singles(item for item in first if type(item) is float)
+            items = self._of_parts(((one, other, "[{}]", at) for at, (one, other) in pairs), scale)
             return _worst(items, _extra_item(first, second))
         if not isinstance(first, dict):
             return self._of_members(first, second)
@@ -309,7 +320,7 @@ class _Comparison:
             position, *rest = found.place
             return found._replace(place=(step_to(position.keys[0]), *rest))
         if first.dtype.kind in "fc":
-            grades = closeness_of_arrays(first, second)
+            grades = closeness_of_arrays(first, second, self._scale_max)
         else:
             are_missing = (first != first) & (second != second)  # NaT
             grades = ((first != second) & ~are_missing) * int(Closeness.DIFFERENT)

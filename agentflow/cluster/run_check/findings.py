@@ -32,6 +32,10 @@ class Cause(enum.Enum):
     SOURCE = enum.auto()
     SHARED_ARGUMENT = enum.auto()
     """It agrees only if it gets its own copy of an argument that earlier calls have had."""
+    BATCH = enum.auto()
+    """With `batch_size=`, two lists here give a row different outcomes, and each gives the same one again."""
+    LIST_OF_ONE = enum.auto()
+    """The same, if the row is alone in one of them and then has the run's outcome."""
     UNSTEADY = enum.auto()
     """Two calls here have differed."""
     UNSTEADY_ELSEWHERE = enum.auto()
@@ -50,7 +54,7 @@ class Cause(enum.Enum):
     @property
     def is_violation(self) -> bool:
         """Whether it shows that a loop has another result. The other causes leave that open."""
-        return self in (Cause.SOURCE, Cause.SHARED_ARGUMENT)
+        return self in (Cause.SOURCE, Cause.SHARED_ARGUMENT, Cause.BATCH, Cause.LIST_OF_ONE)
 
 
 class Names(NamedTuple):
@@ -88,6 +92,8 @@ _UNOBSERVED: Final = (
     "Its files were not recorded because of cache=False, so the check cannot tell whether one has changed since the call. "
     "If none has, the run's result is wrong. To find out, submit the work without cache=False, and check that run."
 )
+_OTHER_ITEM: Final = "With batch_size=, the cause may also be another item of the list, or its length."
+_EARLIER_BATCH: Final = "The batch that it was computed in is not recorded, so check the new run too."
 _OWN_STATE: Final = 'Create that object inside the function, or keep the order of a loop with executor="threads" and max_running=1.'
 _SEED: Final = (
     "If it draws from random or np.random, submit it with task_seed=1; give any other generator a seed that depends "
@@ -124,6 +130,16 @@ _ADVICE: Final = {
         "The calls change an argument that they share, such as a set, a counter or a random generator. In a loop each "
         "call sees the earlier changes, but in a run each has its own copy. Pass each call its own seed or number, or "
         "combine the results afterwards."
+    ),
+    Cause.BATCH: (
+        "The answer depends on the other items of its batch: here it is the same each time in one list, and differs in "
+        "another. Common causes are padding without a mask, a statistic of the whole list, results in another order than "
+        "the items, and a quantized model. Compute each result from its own item, or write batch_size=af.Option(1)."
+    ),
+    Cause.LIST_OF_ONE: (
+        "The answer depends on the other items of its batch: here the function gives the run's answer if the item is "
+        "alone, as it may be in a last batch or a half. Make it treat a list of one like any other; squeeze() without "
+        "an axis is a common cause."
     ),
     Cause.UNSTEADY: f"So the run cannot be compared with a loop. {_SEED}",
     Cause.UNSTEADY_ELSEWHERE: f"That may be chance, since the function disagrees with itself on another input. {_SEED}",
@@ -167,6 +183,12 @@ class Wording:
         values = tuple(zip(labels, (first, second), strict=True))
         return Finding(group, cause, self._run.ids[target.task], headline, values, advice, steps)
 
+    def on_batch(self, finding: Finding, target: Target, cause: Cause) -> Finding:
+        """Return the finding of a difference that the other items of a call have made."""
+        # The key of a row does not depend on its batch, so another size alone would get the same results.
+        advice = [_ADVICE[cause], *self._on_stored_results(target, finding.group)]
+        return finding._replace(cause=cause, advice=" ".join(advice))
+
     def unavailable(self, target: Target, group: GroupKey, error: Exception) -> Finding:
         """Word the reason why a result or an input could not be read."""
         headline = f"{self._call_text(target)} could not be checked: {error}."
@@ -203,6 +225,10 @@ class Wording:
         if cause is Cause.UNCLEAR:
             rerun = f"{self._names.run}.rerun({self._run.ids[target.task]!r})"
             return f"{mismatch.why[:1].upper()}{mismatch.why[1:]}. To judge it yourself, look at {rerun}."
+        joint = self._survey.state.option(target.task).joint
+        shares_call = joint is not None and joint.size > 1
+        if cause is Cause.RAISES_HERE and shares_call:
+            return f"{_ADVICE[cause]} {_OTHER_ITEM}"
         if cause in _ADVICE:
             return _ADVICE[cause]
         cluster = self._names.cluster
@@ -210,13 +236,20 @@ class Wording:
         if type(mismatch.first) is Raised:
             sentences.append("If the error was temporary, retry the run.")
         is_computed = group.source not in (Source.CACHE, Source.REUSE)
-        if is_computed and self._survey.table_of(target.task).cache is not None and not group.has_failed:
-            sentences.append(
-                f"Then delete the stored results with {cluster}.cache.clear({group.function.name!r})."
-            )
+        if is_computed:
+            sentences += self._on_stored_results(target, group)
+        elif joint is not None:
+            sentences.append(_EARLIER_BATCH)
         if cause is Cause.MAY_HAVE_CHANGED:
             sentences.insert(0, _UNOBSERVED if change.has_unknown_files else _UNRECORDED)
         return " ".join(sentences)
+
+    def _on_stored_results(self, target: Target, group: GroupKey) -> list[str]:
+        if self._survey.table_of(target.task).cache is None or group.has_failed:
+            return []
+        return [
+            f"Then delete the stored results with {self._names.cluster}.cache.clear({group.function.name!r})."
+        ]
 
     def _origin(self, target: Target, group: GroupKey) -> str:
         if group.source is Source.ELSEWHERE:

@@ -17,12 +17,15 @@ import msgspec
 
 from agentflow.cluster.freeing.freed import call_here
 from agentflow.cluster.run_check.closeness import Closeness
+from agentflow.cluster.run_check.companies import Rows
 from agentflow.cluster.run_check.comparison import Mismatch, compare, without_addresses
 from agentflow.cluster.run_check.shared_arguments import BoundCall, SharedArguments
 from agentflow.cluster.run_check.survey import Function, GroupKey, Survey, Target
 from agentflow.cluster.runs.raised_errors import stored_error
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport, TaskKind
+from agentflow.core.nodes.joint_orders import carrier_of
+from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import ObjectLost
@@ -107,7 +110,22 @@ class Outcomes:
 
     def here(self, target: Target, loop: Function | None = None) -> Any:
         """Make a call again, alone or as the next in the `loop` over its function, and return its outcome."""
-        attempt = self._attempt(target)
+        value = self._outcome(self._attempt(target), target, loop)
+        if isinstance(value, Workflow):
+            return _calls_in(split_workflow(value)[1])
+        return value if target.item is None or type(value) is Raised else value[0]
+
+    def together(self, rows: Rows, loop: Function | None = None) -> list[Any]:
+        """Do `here` for rows of a map with `batch_size=`, in one call. Return a private outcome for each."""
+        attempt = self._attempt_for(carrier_of([self._survey.order_of(task) for task in rows]))
+        items = attempt.call.args[0]
+        if len(set(rows)) < len(rows):  # a row accompanies itself, and the function may change each item
+            items[-1] = CopyContext().copy_all(items[-1])
+        values = self._outcome(attempt, Target(rows[0]), loop)
+        # They are compared after later calls, which may return the same objects.
+        return [values] * len(rows) if type(values) is Raised else CopyContext().copy_all(values)
+
+    def _outcome(self, attempt: Attempt, target: Target, loop: Function | None) -> Any:
         if loop is not None:
             in_loop = self._shared.as_in_loop(loop, self._stored(target), attempt.call)
             attempt = msgspec.structs.replace(attempt, call=in_loop)
@@ -115,14 +133,11 @@ class Outcomes:
         call = functools.partial(self._call, attempt)
         try:
             # Unlike a task, a loop sees the caller's context variables.
-            value = call_here(backend, attempt.order, call, contextvars.copy_context())
+            return call_here(backend, attempt.order, call, contextvars.copy_context())
         except (Exception, SystemExit, asyncio.CancelledError) as error:
             # The exception of a chunk may only stand for that of its item.
             texts = [text for _, text in outcomes_in(error) or () if text] if target.item is not None else []
             return _raised_from(texts[0]) if texts else Raised.of(report_of(error))
-        if isinstance(value, Workflow):
-            return _calls_in(split_workflow(value)[1])
-        return value if target.item is None else value[0]
 
     def traces(self, target: Target) -> Traces:
         """Return the present state of what a call may change."""
@@ -149,8 +164,9 @@ class Outcomes:
         """Return the stored call, with its arguments where `_attempt` has their copies."""
         call = self._survey.call_of(target.task)
         args = call.args
-        # The item of a dynamic map is not stored.
-        if self._survey.order_of(target.task).kind is not TaskKind.CALL:
+        order = self._survey.order_of(target.task)
+        # The item of a dynamic map is not stored, and with `batch_size=` a new list takes the item's place.
+        if order.kind is not TaskKind.CALL or order.is_joint:
             args = (None, *args[1:])
         elif target.item is not None:
             args = ((args[0][target.item],),)
@@ -174,7 +190,9 @@ class Outcomes:
         return msgspec.structs.replace(whole, call=call, settings=settings)
 
     def _whole_attempt(self, task: int) -> Attempt:
-        order = self._survey.order_of(task)
+        return self._attempt_for(self._survey.order_of(task))
+
+    def _attempt_for(self, order: Order) -> Attempt:
         try:
             return self._run.backend.calls.attempt_of(order, BatchContext())
         except InputsLost:

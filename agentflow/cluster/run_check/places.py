@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import collections
 import types
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.cluster.run_check.closeness import Closeness
+from agentflow.cluster.run_check.closeness import ROW_SCALE_MAX, Closeness, closeness_of, scale_of_singles
 from agentflow.cluster.run_check.comparison import (
     Mismatch,
     Step,
@@ -36,6 +36,14 @@ Place: TypeAlias = tuple[Step, ...]
 class Variation:
     """How the results of one call differ from each other here. The checking thread owns it.
 
+    Parameters
+    ----------
+    result : Any
+        The first result.
+    peers : sequence
+        With `batch_size=`, the results of some rows of the map. The numbers that they have in one place were probably
+        one array, so they set the scale of rounding there.
+
     Attributes
     ----------
     result : Any
@@ -56,7 +64,8 @@ class Variation:
     0.8
     """
 
-    def __init__(self, result: Any) -> None:
+    def __init__(self, result: Any, peers: Sequence[Any] = ()) -> None:
+        self._peers = peers
         self.repeats = 0
         self.is_irregular = False
         self.result = CopyContext().copy_all(result)  # the function may return the same object each time
@@ -91,7 +100,7 @@ class Variation:
         """Compare a value with a result of the call, except at the skipped places."""
         found = []
         for place, mismatch, _ in _fields(first, second):
-            if mismatch is None:
+            if mismatch is None or self._is_rounding_of_row(first, second, place):
                 continue
             variation = self._variation_at(place)
             if variation is Closeness.SAME:
@@ -101,9 +110,32 @@ class Variation:
                 found.append(mismatch._replace(closeness=Closeness.UNCLEAR, why=why))
         return _worst(found)
 
+    def _is_rounding_of_row(self, first: Any, second: Any, place: Place) -> bool:
+        """Return whether two results are the same in a place, given that they are rows like the peers."""
+        if not self._peers:
+            return False
+        one, other = _part_at(first, place), _part_at(second, place)
+        if not _is_float(one) or type(one) is not type(other):
+            return compare(one, other, ROW_SCALE_MAX) is None
+        parts = (_part_at(peer, place) for peer in self._peers)
+        scale = scale_of_singles(float(part) for part in parts if _is_float(part))
+        return closeness_of(float(one), float(other), scale, ROW_SCALE_MAX) is Closeness.SAME
+
     def _variation_at(self, place: Place) -> Closeness:
         around = (place[:length] for length in range(len(place) + 1))
         return max(self._varying.get(each, Closeness.SAME) for each in around)
+
+
+def _is_float(value: Any) -> bool:
+    return isinstance(value, float) or is_a(value, "numpy", "float32")
+
+
+def _part_at(value: Any, place: Place) -> Any:
+    """Return what a value has in a place, or None if it lacks that."""
+    for step in place:
+        record = _record_of(value)
+        value = record.parts.get(step) if record else None
+    return value
 
 
 def _worst(found: list[Mismatch]) -> Mismatch | None:

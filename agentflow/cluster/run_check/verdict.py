@@ -68,7 +68,11 @@ class Tally:
     """What a check has seen so far. The checking thread owns it."""
 
     calls: int = 0
-    """All that it has made, including those that confirm a difference."""
+    """All that it has made, including those that confirm a difference, except for the `lists`."""
+    lists: list[int] = field(default_factory=list)
+    """With `batch_size=`, the number of items in each call that it has made."""
+    rows: int = 0
+    """How many of the `repeated` have `batch_size=`."""
     repeated: collections.Counter[GroupKey] = field(default_factory=collections.Counter)
     chosen: set[GroupKey] = field(default_factory=set)
     findings: list[Finding] = field(default_factory=list)
@@ -211,11 +215,14 @@ def _on_skipped(tally: Tally) -> list[str]:
 
 def _on_method(tally: Tally) -> list[str]:
     remarks = []
-    if tally.calls:
+    if tally.repeated:
         remarks.append(
             "The check repeats calls on copies of their arguments, so it misses what a copy loses."
         )
-    if extra := tally.calls - tally.repeated.total():
+    if tally.lists:
+        calls = plural(len(tally.lists), "call")
+        remarks.append(f"For batch_size=, it made {calls} with {plural(sum(tally.lists), 'item')} in all.")
+    if extra := tally.calls - (tally.repeated.total() - tally.rows):
         remarks.append(f"It made {plural(extra, 'more call')} to see whether a function agrees with itself.")
     return remarks
 

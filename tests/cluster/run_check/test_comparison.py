@@ -190,6 +190,23 @@ def test_only_rounding_is_excused(first, second, wanted):
     assert grade(first, second) == grade(second, first) == wanted
 
 
+@pytest.mark.parametrize(
+    "form", [list, tuple, np.array, pd.Series, lambda numbers: {"label": "a", "vector": numbers}]
+)
+def test_singles_keep_their_rounding_as_doubles_and_doubles_do_not_get_it(form):
+    singles = np.array([0.3, -0.7, 1e-5, 0.0], "float32")
+    assert grade(form(singles.tolist()), form((singles + np.float32(2**-24)).tolist())) == "same"
+    assert grade(form(singles.tolist()), form((singles + np.float32(1e-3)).tolist())) == "different"
+    for first, second in [
+        ([0.3, 1e-5], [0.3, 1e-5 + 7e-9]),
+        ([singles[0].item(), 1e-5], [singles[0].item(), 1e-5 + 7e-9]),
+        ([singles[0].item(), 500_000.0], [singles[0].item(), 500_001.0]),
+        ([250_000.25], [250_000.75]),
+        ([0.5, 2.0**-20], [0.5, 2.0**-21]),
+    ]:
+        assert grade(form(first), form(second)) == "different"
+
+
 def test_a_certain_difference_outweighs_an_earlier_doubt():
     assert place([1e-17, 1], [0.0, 2]) == ("[1]", 1, 2)
     assert place(np.array([1.0, 1.0]), np.array([1 + 1e-9, 2.0])) == ("[1]", 1, 2)
