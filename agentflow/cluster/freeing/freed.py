@@ -48,6 +48,8 @@ FIRST_RESTORED: Final = FIRST_CACHED // 2
 
 _RESTORED_IDS: Final = FIRST_RESTORED // 2
 
+_ROWS_ALONE: Final = "So may one with batch_size=, which is called with a list of one item for each result. "
+
 
 class FreedResult(SuspectResults):
     """A result is recomputed, because its run did not retain it."""
@@ -172,7 +174,8 @@ class _Restoration:
         run, wanted = self._run, set(self._wanted.values())
         steps, plan = self._consistent_plan()
         kept = wanted.union(filter(self._is_restored, plan))  # another thread may be about to read one
-        self._warn({steps[each].function for each in plan} - {""})
+        has_rows = any(order.is_joint for order in plan.values())
+        self._warn({steps[each].function for each in plan} - {""}, has_rows=has_rows)
         readers = Counter(each for order in plan.values() for _, each in order.inputs)
         for attempt, order in plan.items():
             if run.backend.clock() > deadline:
@@ -303,13 +306,14 @@ class _Restoration:
             return ""
         return f"a function, variable or random generator that {order.id!r} uses has changed since it was submitted"
 
-    def _warn(self, functions: set[str]) -> None:
+    def _warn(self, functions: set[str], *, has_rows: bool) -> None:
         if functions:
+            on_rows = _ROWS_ALONE if has_rows else ""
             warn_of_results(
                 f"{self._run.id} freed the result that you are reading, because its intermediate results were too large "
                 f"to keep. Calling {', '.join(sorted(functions))} again in this thread, with any side effects. A task "
                 "that is random, or whose files have changed, may return another value than the run's other tasks "
-                "received. cluster.submit(..., keep=True) keeps all results",
+                f"received. {on_rows}cluster.submit(..., keep=True) keeps all results",
                 FreedResult,
             )
 

@@ -566,3 +566,56 @@ def test_the_allowance_is_smaller_on_a_small_machine(memory_bytes, allowance):
         af.Workflow("one", tasks=["a"]), key="k", payload="k", memory_bytes=memory_bytes
     )
     assert command.budget == allowance
+
+
+# --- Rows of a map with batch_size= ------------------------------------------------------------------------------
+
+
+def make_all(numbers):
+    return [[number, bytes(1_000_000)] for number in numbers]
+
+
+def double_all(blocks):
+    return [[2 * number, data] for number, data in blocks]
+
+
+async def double_later(blocks):
+    return double_all(blocks)
+
+
+def rows(fn, *, is_dynamic):
+    flow = af.Workflow()
+    made = flow.map(make_all, flow.add(list, range(6)) if is_dynamic else range(6), batch_size=4)
+    doubled = flow.map(fn, made, batch_size=4, id="doubled")
+    flow.add(sum, flow.map(len, doubled))
+    return flow
+
+
+@pytest.mark.parametrize("is_dynamic", [False, True])
+@pytest.mark.parametrize("fn", [double_all, double_later])
+def test_a_freed_row_is_computed_again_in_a_list_of_one_and_the_warning_says_so(sim, fn, is_dynamic):
+    run = sim.submit(rows(fn, is_dynamic=is_dynamic)).wait()
+    assert "doubled[5]" in freed(run)
+    with pytest.warns(FreedResult, match="batch_size=, which is called with a list of one item"):
+        assert run.result("doubled[5]")[0] == 10
+
+
+@pytest.mark.parametrize("is_dynamic", [False, True])
+def test_a_rerun_of_a_row_restores_its_freed_item(sim, is_dynamic):
+    run = sim.submit(rows(double_all, is_dynamic=is_dynamic)).wait()
+    with pytest.warns(FreedResult):
+        assert run.rerun("doubled[5]")[0] == 10
+
+
+def test_a_rerun_of_a_failed_row_opens_the_debugger_on_its_own_item(sim, monkeypatch):
+    def invert(numbers):
+        return [1 / number for number in numbers]
+
+    debugged = []
+    monkeypatch.setattr("agentflow.cluster.runs.run.post_mortem", debugged.append)
+    run = sim.map(invert, [2, 0, 4], batch_size=3).wait()
+    assert run.rerun("invert[2]") == 0.25
+    with pytest.raises(ZeroDivisionError) as raised:
+        run.rerun("invert[1]", debug=True)
+    assert debugged == [raised.value]
+    assert [entry.locals["numbers"] for entry in raised.traceback if entry.name == "invert"] == [[0]]
