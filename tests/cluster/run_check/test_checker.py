@@ -38,13 +38,6 @@ def cluster():
         yield cluster
 
 
-@pytest.fixture
-def to_sunday():
-    """Changes a setting inside a library, which neither processes nor the cache see."""
-    yield lambda: calendar.setfirstweekday(calendar.SUNDAY)
-    calendar.setfirstweekday(calendar.MONDAY)
-
-
 def first_week(year):
     return calendar.monthcalendar(year, 3)[0]
 

@@ -26,12 +26,6 @@ def cluster(tmp_path):
         yield cluster
 
 
-@pytest.fixture
-def to_sunday():
-    yield lambda: calendar.setfirstweekday(calendar.SUNDAY)
-    calendar.setfirstweekday(calendar.MONDAY)
-
-
 def lengths(texts):
     return [len(text) for text in texts]
 
