@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from numbers import Number
 from types import CoroutineType
 from typing import Any, Final
 
@@ -142,9 +143,18 @@ def _is_reordered(index: list[Any], labels: list[Any]) -> bool:
     [False, False, False, True, True]
     """
     expected: list[list[Any]] = [list(range(len(labels)))]
-    if all(isinstance(label, str | int) or hasattr(label, "isoformat") for label in labels):
+    if all(map(_may_be_label, labels)):
         expected.append(labels)
-    return index not in expected and any(set(index) == set(order) for order in expected)
+    # The sets come first, because a list with pandas.NA cannot be compared.
+    return any(set(index) == set(order) for order in expected) and index not in expected
+
+
+def _may_be_label(item: Any) -> bool:
+    """Return whether an item is one that an index commonly has, and can be compared with its labels."""
+    if isinstance(item, tuple):  # of a MultiIndex
+        return all(map(_may_be_label, item))
+    is_time = hasattr(item, "isoformat") or is_a(item, "numpy", "datetime64")
+    return isinstance(item, str | Number) or is_time
 
 
 def is_of_whole_call(error: BaseException) -> bool:

@@ -81,6 +81,18 @@ def test_a_wrong_form_fails_all_rows_and_is_never_halved(sim, calls, fn, error):
     assert (failed_items(run), len(calls)) == ([0, 1, 2, 3], 1)
 
 
+@pytest.mark.parametrize("items", [np.array([30, 10, 20]), [0.3, 0.1, 0.2], [("b", 1), ("a", 2), ("a", 1)]])
+def test_an_index_of_any_kind_of_item_shows_another_order(sim, items):
+    with pytest.raises(af.TaskFailed, match="another order than that of its items"):
+        sim.map(lambda keys: pd.Series(1, keys).sort_index(), items, batch_size=3).result()
+    assert sim.map(lambda keys: pd.Series([1, 2, 3], keys), items, batch_size=3).result() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("items", [np.eye(2), [{"a": 1}, {"a": 2}], [(1, []), (2, [])], [pd.NA, 1]])
+def test_items_that_cannot_be_compared_with_an_index_are_matched_by_position(sim, items):
+    assert sim.map(lambda _: pd.Series([1, 2], [pd.NA, 8]), items, batch_size=2).result() == [1, 2]
+
+
 def test_a_call_cannot_skip_the_rows_that_happen_to_share_it(sim):
     def skip(items):
         raise af.TaskSkipped
