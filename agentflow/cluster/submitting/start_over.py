@@ -29,6 +29,7 @@ import msgspec
 
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.batch_sizes import batch_sizes_in
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepting import is_acceptable
@@ -152,6 +153,7 @@ class _Map:
         self._function = reading_of(code).digest if code and code.co_name == "<lambda>" else self._name
         self._is_chunked = isinstance(self._fn, InBatches)
         self._with_row = _row_wrapper(self._fn) if flow.rows else None
+        self._rows_per_call = batch_sizes_in(flow).get(tasks[0].rpartition("[")[0], 1)
         self._has_warned = False
 
     def report(self) -> list[tuple[Entry, list[bytes]]]:
@@ -167,7 +169,7 @@ class _Map:
         results, recent = self._results(steps), self._recent_results()
         known = [*recent, *(result.entry for result in results.values())]
         finding = None
-        if known and _is_costly(max(entry.secs for entry in known), len(self._tasks) - hits, hits):
+        if known and self._is_costly(max(entry.secs for entry in known), len(self._tasks) - hits, hits):
             finding = self._follow(hits, ()) or self._follow_without_last_columns(hits)
         if finding and not (finding.is_sweep or self._has_warned):
             self._warn(finding)
@@ -352,13 +354,18 @@ class _Map:
         secs = statistics.median_low(result.entry.secs for result in results.values())
         spans = {items[key].at: result.step.tasks for key, result in known.items()}
         repeated = _covered(spans, len(self._tasks)) - hits
-        if not _is_costly(secs, repeated, hits):
+        if not self._is_costly(secs, repeated, hits):
             return None
         key = max(results, key=lambda key: results[key].entry.created)
         reason, advice = self._explain(items[key], results[key], added)
         # A loop over the values of a keyword needs to hear it only once.
         is_sweep = reason == steps[key].reason and reason.startswith("the argument ")
         return _Finding(reason, advice, repeated, secs * repeated, is_sweep) if reason else None
+
+    def _is_costly(self, task_secs: float, repeated: int, hits: int) -> bool:
+        """Return whether the calls that it repeats are slow, and are most of those that it has computed before."""
+        call_secs = task_secs * self._rows_per_call
+        return repeated > hits and call_secs >= SLOW_CALL_SECS and task_secs * repeated >= SLOW_MAP_SECS
 
     def _explain(self, item: _Item, result: _Result, added: Sequence[Any]) -> tuple[str, str]:
         """Return the reason, empty if the item is new after all, and the advice."""
@@ -393,11 +400,6 @@ class _Map:
             f"{cancel} undo that change. A variable or parameter that never affects the result, such as a password, "
             'can be left out of future keys with @af.cache_key(ignore="name")',
         )
-
-
-def _is_costly(task_secs: float, repeated: int, hits: int) -> bool:
-    """Return whether the tasks that a map repeats are slow, and are most of those that it has computed before."""
-    return repeated > hits and task_secs >= SLOW_CALL_SECS and task_secs * repeated >= SLOW_MAP_SECS
 
 
 def _covered(spans: dict[int, int | None], count: int) -> int:

@@ -11,6 +11,7 @@ from cached import Notebook, cached_tasks
 import agentflow as af
 from agentflow.cluster.submitting import start_over
 from agentflow.execution.cache.packs import Record
+from agentflow.execution.cache.serving import Serving
 
 SOURCE = """
     PROMPT = "a"
@@ -181,6 +182,23 @@ def test_quick_calls_get_no_message_and_few_entries_are_read(book, cluster, capl
     cluster.map(ask, range(600), model=1).wait()
     assert not said(caplog)
     assert len(read) < 300
+
+
+@pytest.mark.parametrize(("batch_size", "count"), [(1, 0), (10, 1)])
+def test_quick_rows_get_the_message_if_their_calls_are_slow(
+    book, cluster, caplog, monkeypatch, batch_size, count
+):
+    def take_3_ms(serving, values, secs, *rest):
+        record_all(serving, values, [0.003] * len(values), *rest)
+
+    record_all = Serving.record_all
+    monkeypatch.setattr(Serving, "record_all", take_3_ms)
+    monkeypatch.setattr(start_over, "SLOW_CALL_SECS", 0.005)
+    for prompt in "ab":
+        source = SOURCE + "    def ask_all(texts): return list(map(ask, texts))"
+        ask_all = book.restart(source, PROMPT=f"PROMPT = '{prompt}'")["ask_all"]
+        cluster.map(ask_all, range(20), batch_size=batch_size).wait()
+    assert len(said(caplog)) == count
 
 
 @pytest.mark.parametrize("chunksize", [None, 2])
