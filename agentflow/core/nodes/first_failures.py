@@ -34,7 +34,8 @@ class FirstFailures:
     def read(self, run: RunState, live: LiveAttempts) -> bool:
         """Take in the attempts that have ended since the last call, and return whether any more failures count."""
         for row in run.rows[self._rows_read :]:
-            function = run.option(row.task).function
+            options = run.option(row.task)
+            function = options.function if options.retries else ""
             if not function or function in self._succeeded or row.is_cached:
                 continue
             if row.state is AttemptState.COMPLETED:

@@ -441,7 +441,7 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
     if batch_sizes_in(flow):
-        graph = with_joints(graph, _joint_maps(flow, position))
+        graph = with_joints(graph, _joint_maps(flow, position), calls)
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()

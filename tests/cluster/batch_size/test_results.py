@@ -165,6 +165,23 @@ def test_a_retry_after_pauses_all_batches(sim, calls):
     assert list(map(len, calls)) == [4, 4, 4]
 
 
+def test_the_halves_of_a_batch_without_retries_obey_its_retry_after(sim, calls):
+    def unavailable_once(items):
+        if len(calls) == 1:
+            raise refusal(503, **{"Retry-After": "60"})
+        return items
+
+    run = sim.map(counted(unavailable_once, calls), range(4), batch_size=4)
+    sim.run_for(50)
+    assert len(calls) == 1
+    assert run.result() == list(range(4))
+
+
+def test_batches_that_fail_without_retries_get_no_warning_about_retries(sim, calls, caplog):
+    assert len(failed_items(sim.map(counted(inverses, calls), [0] * 40, batch_size=4).wait())) == 40
+    assert not caplog.messages
+
+
 def test_not_yet_postpones_a_whole_call(sim, calls):
     def later(items):
         if len(calls) == 1:
