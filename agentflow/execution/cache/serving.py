@@ -304,7 +304,7 @@ class Serving:
             if not is_cacheable_row:
                 continue
             tally = tallies.get(name) or tallies.setdefault(name, NoneTally())
-            tally.add(secs[at], is_unstored_none=is_none)
+            tally.add(secs[at], is_unstored_none=is_none, is_carried=is_none and self._orders[at].is_carried)
             if not (is_none or tally.has_value):
                 tally.has_value = self._is_value(at, receipt.digest, values[at])
             last_rows[name] = at

@@ -80,21 +80,21 @@ class NoneTally:
         self.has_searched_hits = False
         self._secs = 0.0
         self._none_secs = 0.0
-        self._none_count = 0
+        self._none_calls = 0
         self._warned = threading.Lock()
         """Acquired by the thread that warns, and never released."""
 
-    def add(self, secs: float, *, is_unstored_none: bool) -> None:
-        """Count a call."""
+    def add(self, secs: float, *, is_unstored_none: bool, is_carried: bool = False) -> None:
+        """Count a row. One that `is_carried` adds its share of the time to the call of another; see `joint_batches`."""
         self._secs += secs
         if is_unstored_none:
             self._none_secs += secs
-            self._none_count += 1
+            self._none_calls += not is_carried
 
     @property
     def is_costly(self) -> bool:
         """Whether the map is slow, and so are its calls that return None. One that only skips an empty row is not."""
-        return self._secs >= SLOW_MAP_SECS and self._none_secs > SLOW_CALL_SECS * self._none_count
+        return self._secs >= SLOW_MAP_SECS and self._none_secs > SLOW_CALL_SECS * self._none_calls
 
     def warnings(self, fn: Any) -> tuple[TaskWarning, ...]:
         """Return the warning the first time, and then nothing."""

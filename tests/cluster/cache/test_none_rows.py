@@ -16,6 +16,7 @@ SOURCE = """
     def download(row):
         if row % 2:
             with open(f"{FOLDER}/{row}.txt", "w") as file: file.write("data")
+    def locate_all(rows): return [None if row < 8 else "found" for row in rows]
     def rows(): return list(range(12))
 """
 
@@ -65,6 +66,17 @@ def test_a_chunk_of_nones_among_chunks_with_values_gets_the_warning(book, all_ar
 def test_a_map_whose_calls_all_return_none_gets_no_warning(book, all_are_slow, name, options):
     for _ in range(2):
         assert warnings_of(book, name, **options) == []
+
+
+def test_the_rows_of_a_batch_count_as_one_call(book, all_are_slow, monkeypatch):
+    def take_a_second(tally, secs, **row):
+        add(tally, 1.0, **row)
+
+    add = unstored.NoneTally.add
+    monkeypatch.setattr(unstored.NoneTally, "add", take_a_second)
+    monkeypatch.setattr(unstored, "SLOW_CALL_SECS", 3.0)
+    assert warnings_of(book, "locate_all", batch_size=2) == []
+    assert len(warnings_of(book, "locate_all", batch_size=4)) == 1
 
 
 def test_a_fast_map_gets_no_warning(book):
