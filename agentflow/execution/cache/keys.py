@@ -272,6 +272,11 @@ class RunKeys(msgspec.Struct, dict=True):
         """The keys from before accepted edits, latest first, by the current key. `lookup.key_to_find` adds them."""
         return self._shared("accepted_keys", {})
 
+    @functools.cached_property
+    def late_keys(self) -> set[bytes]:
+        """The keys of the late results that this process has stored, and that no task of the run has had; see `pending`."""
+        return self._shared("late_keys", set())
+
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         if not self._watched:

@@ -57,7 +57,8 @@ def find_all(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool = True) 
     """Do what `find` does for many keys."""
     hits = {}
     for key, found in find_entries(keys, wanted, is_used=is_used).items():
-        if found.entry.run == keys.run:  # a first run makes the same calls as one without a cache
+        # A first run makes the same calls as one without a cache, unless it has already paid for an abandoned one.
+        if found.entry.run == keys.run and key not in keys.late_keys:
             continue
         if reason := stale_reason(keys, found.entry):
             if len(_stale_reasons) >= _MAX_STALE_REASONS:

@@ -1,7 +1,7 @@
 """The entries of a batch, from the end of their calls until they are written in one pack.
 
 A result is *late* if its attempt was abandoned before it was stored: its run was cancelled, or it has timed out. Nobody
-waits for it, but it may have cost money, so it goes into the cache and nowhere else.
+waits for it, but it may have cost money, so it goes into the cache. The next attempt at its task takes it from there.
 
 Invariant: an attempt is reported only after `publish`, so a result that a program has seen is found by the next lookup.
 
@@ -145,6 +145,8 @@ class PendingEntries:
         return self._warnings
 
     def _write(self, keys: RunKeys, staged: dict[bytes, Staged]) -> None:
+        if keys.late_keys:
+            keys.late_keys.difference_update(staged)
         try:
             keys.folder.publish({key: entry.record for key, entry in staged.items()}, keys.max_bytes)
         except (OSError, InvalidConfig) as error:
@@ -167,6 +169,7 @@ class PendingEntries:
             _log.warning("a late result is not stored in the cache: %s", why_unwritten(error, keys.path))
         for watch in _guard(staged):
             watch.finish()  # no later task may check the globals, and the user may be editing them
+        keys.late_keys.update(staged)
 
     def _report_failure(self, keys: RunKeys, entries: list[Staged], reason: str) -> None:
         for entry in entries:

@@ -187,7 +187,7 @@ class Serving:
         return [shared[id(call.reaches)] for call in self._calls]
 
     def find(self) -> dict[AttemptId, CachedValue | None]:
-        """Return the results that the cache has. Only the first attempt at a task looks: a retry is meant to run.
+        """Return the results that the cache has. A retry is meant to run, so it takes only a late result of its run.
 
         An attempt whose input is computed in the batch has no key yet. It gets None, and has to look again later.
         """
@@ -202,8 +202,11 @@ class Serving:
             is_first_attempt = number == 1 and attempt >= 0
             if inputs and not own.isdisjoint(dict(inputs).values()):
                 found[attempt] = None
-            elif not is_first_attempt or self._missing[at] or self._tasks[at] in keys.served:
+            elif self._missing[at] or self._tasks[at] in keys.served:
                 continue
+            elif not is_first_attempt:
+                if keys.late_keys and attempt >= 0 and (key := self._key(at)) in keys.late_keys:
+                    wanted[attempt] = key
             elif kind in CALLS:
                 wanted[attempt] = self._key(at)
             elif kind in _GATHERS or kind is TaskKind.EXPAND:
@@ -211,6 +214,7 @@ class Serving:
                 if hit := find(at):
                     found[attempt] = hit
         hits = lookup.find_all(keys, set(wanted.values()) - {b""})
+        keys.late_keys.difference_update(hits)  # the user may yet retry a task that has completed
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
     def find_result_of(self, attempt: AttemptId) -> CachedValue | None:

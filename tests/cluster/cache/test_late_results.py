@@ -259,6 +259,21 @@ def test_a_late_result_does_not_displace_that_of_its_retry(cluster, service, mon
     assert cluster.submit(ask, 0).result(timeout=SOON) == "prompt"
 
 
+@pytest.mark.parametrize("batch_size", [None, 2])
+def test_retrying_a_cancelled_run_takes_its_late_results_once(cluster, service, batch_size):
+    @paid
+    def ask_all(rows):
+        return list(map(SERVICE.ask, rows))
+
+    rows = range(batch_size or 1)
+    run = cluster.map(ask_all if batch_size else ask, rows, batch_size=batch_size)
+    service.cancel(run)
+    service.answer()
+    assert run.retry().result(timeout=SOON)[0] == "late"
+    assert service.calls == [*rows]
+    assert run.retry(failed_only=False).result(timeout=SOON)[0] == "prompt"
+
+
 def test_each_row_of_a_cancelled_call_with_batch_size_is_stored(cluster, service):
     @paid
     def ask_all(rows):
