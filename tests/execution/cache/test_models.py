@@ -232,6 +232,7 @@ def test_a_draw_in_the_notebook_does_not_count_for_a_task_that_cannot_reach_torc
 
 MINILM = """
 from sentence_transformers import SentenceTransformer
+from transformers import pipeline
 NAME = "sentence-transformers/all-MiniLM-L6-v2"
 model = SentenceTransformer(NAME, device="cpu")
 @af.once_per_process
@@ -239,6 +240,8 @@ def loader(): return SentenceTransformer(NAME, device="cpu")
 def by_global(texts): return model.encode(texts)
 def by_argument(texts, model): return model.encode(texts)
 def by_loader(texts): return loader().encode(texts)
+classifier = pipeline("feature-extraction", NAME, device="cpu")
+def by_pipeline(texts): return classifier(texts)
 def tokens(texts): return model.tokenizer(texts, truncation=True, max_length=4)["input_ids"]
 """
 
@@ -250,7 +253,7 @@ def test_a_sentence_transformer_computes_only_the_new_texts_after_a_restart(tmp_
     with book.cluster(max_tasks=1) as cluster:
         for count in (1, 2):
             names = book.restart(MINILM)
-            for name in ("tokens", "by_argument", "by_global", "by_loader"):
+            for name in ("tokens", "by_pipeline", "by_argument", "by_global", "by_loader"):
                 options = {"model": names["model"]} if name == "by_argument" else {}
                 run = cluster.map(names[name], batches[:count], **options)
                 assert len(cached_tasks(run)) == count - 1, name

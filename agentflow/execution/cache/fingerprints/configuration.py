@@ -279,8 +279,9 @@ _DERIVED: Final = {
     "langchain_core.*.Serializable": ("_serialized", "_injected_args_keys"),
     "langgraph.*.PregelNode": ("flat_writers", "node", "input_cache_key"),
     "*._resource.*APIResource": ("with_raw_response", "with_streaming_response"),  # of OpenAI and others
+    "transformers.*.Pipeline": ("call_count",),
 }
-"""By the same patterns, the attributes that a library adds, mostly on first use. The keys of agentflow 0.6 have them."""
+"""By the same patterns, the attributes that a library adds or changes in use. The keys of earlier releases have them."""
 
 _DISPLAYS: Final = ("tqdm.std.tqdm", "rich.console.Console", "rich.progress.Progress", "structlog.*Logger*")
 _OUTPUT_METHODS: Final = frozenset(
