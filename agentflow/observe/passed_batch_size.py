@@ -1,11 +1,13 @@
 """Finds a map that passed `batch_size=` on to its function, where the user may have meant the option of the map.
 
-That is correct for a function that trains a model, so it gets no warning, and `explain()` words it as a condition.
+That is correct for a function that trains a model, so it gets no warning, and `explain()` and the map's errors word it as a
+condition.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -15,18 +17,20 @@ from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, batch_sizes_in
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
+from agentflow.execution.submission.arguments import Wrapper
 from agentflow.ids import TaskId
 from agentflow.introspection.lookup import is_a
 
 
-def passed_batch_size(flow: Workflow, ids: Sequence[TaskId]) -> str:
-    """Return two sentences on the first such map of a run with these tasks, or an empty string."""
-    for stem, call in _first_calls(flow):
+def passed_batch_size(flow: Workflow, ids: Sequence[TaskId], stems: Iterable[TaskId]) -> str:
+    """Return two sentences on the first such map among the `stems` of a run with these tasks, or an empty string."""
+    for stem, call in _first_calls(flow, stems):
         size = whole(call.kwargs.get(BATCH_SIZE))
         # Without a positional item it is the row of a table or a grid, and the size may be one of its columns.
         if size is None or size < 2 or not call.args or stem in batch_sizes_in(flow):
             continue
-        if _may_be_rows(call.args[0], sum(task.startswith(f"{stem}[") for task in ids), size):
+        rows = (task for task in ids if task.startswith(f"{stem}["))
+        if _may_be_rows(call, len(list(islice(rows, size + 1))), size):
             return (
                 f"batch_size={size} was passed on to {name_of(call.fn)}, and each call had one item. If it can take "
                 f"a list of items, batch_size=af.Option({size}) calls it with {size} at once."
@@ -34,10 +38,11 @@ def passed_batch_size(flow: Workflow, ids: Sequence[TaskId]) -> str:
     return ""
 
 
-def _first_calls(flow: Workflow) -> Iterator[tuple[TaskId, Call]]:
+def _first_calls(flow: Workflow, stems: Iterable[TaskId]) -> Iterator[tuple[TaskId, Call]]:
     """Yield the id and the first call of each map. The only column of a table is given as a positional item."""
     calls = calls_in(flow)
-    for stem, handle in flow.maps.items():
+    for stem in filter(flow.maps.__contains__, stems):
+        handle = flow.maps[stem]
         if type(calls) is not CallColumns:
             if call := flow.calls.get(f"{stem}[0]" if handle.static else stem):
                 yield stem, call
@@ -45,7 +50,10 @@ def _first_calls(flow: Workflow) -> Iterator[tuple[TaskId, Call]]:
             yield stem, replace(calls.shared, args=(calls.columns[0][0],))
 
 
-def _may_be_rows(item: object, count: int, size: int) -> bool:
+def _may_be_rows(call: Call, count: int, size: int) -> bool:
     """Return whether the items of a map look like rows, and not like batches or the settings of a few experiments."""
-    is_batch = isinstance(item, list | tuple) or is_a(item, "pandas", "DataFrame")
+    item = call.args[0]
+    # `apply` packs the cells of a row, or a group and its key, into a tuple.
+    parts = item if isinstance(call.fn, Wrapper) and isinstance(item, tuple) else (item,)
+    is_batch = any(isinstance(each, list | tuple) or is_a(each, "pandas", "DataFrame") for each in parts)
     return not is_batch and count > (1 if isinstance(item, str) else size)

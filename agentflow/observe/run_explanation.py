@@ -36,7 +36,8 @@ def explain_run(run: RunFacts, ends: tuple[TaskId, ...]) -> Explanation:
     first, *rest = findings
     # The time adds no finding of its own, because programs read `cause` and `causes` as the state of the final task.
     said = first.said.removeprefix(first.facts.get("failures", "")).lstrip()  # the verdict has named them
-    text = " ".join(filter(None, (status.explanation, passed_batch_size(run.flow, status.ids), said)))
+    hint = passed_batch_size(run.flow, status.ids, run.flow.maps)
+    text = " ".join(filter(None, (status.explanation, hint, said)))
     if first.said and first.cause == "cached" and len(status.ids) == 1:  # there is no time to explain
         text = first.said
     facts = {"bottleneck": status.verdict.bottleneck, **first.facts}

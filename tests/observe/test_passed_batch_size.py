@@ -34,9 +34,10 @@ def sim():
         lambda sim: sim.map(with_keywords, range(9), batch_size=4),
         lambda sim: sim.apply(encode, pd.Series(TEXTS), batch_size=4),
         lambda sim: sim.apply(encode, pd.DataFrame({"text": TEXTS}), batch_size=4),
+        lambda sim: sim.apply(with_keywords, pd.DataFrame({"a": range(9), "b": 0}), axis=1, batch_size=4),
         over_a_result,
     ],
-    ids=["texts", "keywords", "series", "column", "dynamic"],
+    ids=["texts", "keywords", "series", "column", "rows", "dynamic"],
 )
 def test_a_size_that_went_to_the_function_is_named(sim, submit):
     said = submit(sim).wait().explain()
@@ -58,3 +59,12 @@ def test_a_size_that_went_to_the_function_is_named(sim, submit):
 )
 def test_other_maps_get_no_hint(sim, submit):
     assert "af.Option" not in submit(sim).wait().explain()
+
+
+def test_the_error_of_such_a_map_has_the_hint(sim):
+    def predict(rows, **params):
+        return rows.shape[1]
+
+    with pytest.raises(af.TaskFailed) as caught:
+        sim.apply(predict, pd.DataFrame({"a": range(9), "b": 0}), axis=1, batch_size=4).result()
+    assert any("batch_size=af.Option(4)" in note for note in caught.value.__notes__)

@@ -22,6 +22,7 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised, error_from_report
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import variable_of, with_cell_names
+from agentflow.observe.passed_batch_size import passed_batch_size
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.serialization.own_type import with_own_type
 
@@ -129,6 +130,8 @@ class TaskErrors:
             error.add_note(note)
         if origin is run and self._may_be_of_batch(at):
             error.add_note(_MAY_BE_OF_BATCH)
+        if origin is run and (note := passed_batch_size(run.flow, run.ids, [run.ids[at].rpartition("[")[0]])):
+            error.add_note(note)
         error.__cause__ = cause
         return error
 
