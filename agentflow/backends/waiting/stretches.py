@@ -107,9 +107,10 @@ def _pauses(plane: Plane, run: RunState) -> dict[str, list[float]]:
     asked = [
         (row.finished, row.finished + row.error.retry_after_secs, options.function)
         for other in (plane.runs.values() if functions else ())
-        for row in (other.rows if other.failures else ())
+        for row in (other.rows if other.failures or other.half_of else ())
         if row.error is not None and row.error.retry and row.error.retry_after_secs
-        if (options := other.option(row.task)).function in functions and row.number <= options.retries
+        if (options := other.option(row.task)).function in functions
+        if row.number <= options.retries or row.task in other.half_of
     ]
     found: dict[str, list[float]] = {}
     for start, end, function in sorted(asked):

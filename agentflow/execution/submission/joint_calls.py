@@ -72,6 +72,12 @@ class JointCall(Wrapper):
         )
 
     def _results(self, returned: Any, items: list[Any]) -> Any:
+        # With as many items as columns, the length would be right.
+        if _is_tuple_of_columns(returned, len(items)):
+            raise self._refusal(
+                f"returned a tuple of {len(returned)} sequences for {plural(len(items), 'item')}; return a list with "
+                "one result for each item, such as list(zip(labels, scores))"
+            )
         results = rows_of(returned)
         if results is None:
             kind = "None" if returned is None else a_kind(returned)
@@ -125,6 +131,16 @@ def rows_of(returned: Any) -> list[Any] | None:
     if dimensions > 1 and is_a(returned, "numpy", "ndarray"):
         return [row.copy() for row in returned]
     return list(returned)
+
+
+def _is_tuple_of_columns(returned: Any, count: int) -> bool:
+    """Return whether a value looks like `labels, scores` for so many items."""
+    if not isinstance(returned, tuple) or len(returned) < 2:
+        return False
+    lengths = [
+        (len(each),) if isinstance(each, list) else getattr(each, "shape", ())[:1] for each in returned
+    ]
+    return all(length == (count,) for length in lengths)
 
 
 def _rows_of_frame(frame: Any) -> list[Any]:

@@ -65,6 +65,7 @@ def test_the_row_of_a_frame_keeps_its_integers(sim):
         (lambda items: [np.mean(items)], "returned 1 result for 4 items"),
         (lambda items: [*items, 0], "returned 5 results for 4 items"),
         (lambda items: np.mean(items), "returned a float64 for 4 items"),
+        (lambda items: (items, items, items, np.ones((4, 2))), "a tuple of 4 sequences for 4 items"),
         (lambda items: None, "returned None for 4 items"),
         (lambda items: "abcd", "returned a str for 4 items"),
         (lambda items: dict.fromkeys(items), "returned a dict for 4 items"),
@@ -175,6 +176,7 @@ def test_the_halves_of_a_batch_without_retries_obey_its_retry_after(sim, calls):
     sim.run_for(50)
     assert len(calls) == 1
     assert run.result() == list(range(4))
+    assert "Retry-After" in run.explain()
 
 
 def test_batches_that_fail_without_retries_get_no_warning_about_retries(sim, calls, caplog):
