@@ -487,3 +487,13 @@ def test_inheriting_never_lowers(bench, above):
         {"a": [], "b": ["a"]}, {"a": TaskOptions(priority=above), "b": TaskOptions(priority=1)}
     )
     assert bench.plane.runs[run].priority(0) == above
+
+
+def test_a_snapshot_keeps_the_delay_of_a_cancelled_task_which_may_still_fire(bench):
+    bench.workers()
+    run = bench.submit({"a": []})
+    bench.report(bench.take()[0], Settlement.POSTPONED, pause=1.0)
+    bench.client(CancelRun(run))
+    bench.client(RetryRun(run))
+    # The bench compares the plane with one that it has loaded before this entry.
+    bench.report(bench.take()[0], Settlement.POSTPONED, pause=9.0)
