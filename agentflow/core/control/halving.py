@@ -81,9 +81,7 @@ def _take(run: RunState, halving: Halving, batch: int) -> list[FailedRow]:
 
 
 def _halve(tables: Tables, run: RunState, rows: list[FailedRow]) -> None:
-    if len(rows) == 1:  # the other rows of its call have completed, so the fault is its own
-        _fail(tables, run, rows)
-        return
+    """Queue the rows as two halves. A single row is called again too, since its call may have had others."""
     middle = len(rows) // 2
     for half in (rows[:middle], rows[middle:]):
         for row in half:

@@ -121,3 +121,17 @@ def test_a_cancellation_ends_the_halving(bench):
     bench.client(CancelRun(run.id))
     bench.client(RetryRun(run.id))
     assert play(bench) == [[0, 1, 2, 3], [4, 5, 6, 7]]
+
+
+def test_a_row_is_not_blamed_because_the_outcomes_of_the_others_were_outdated(bench):
+    bench.workers()
+    flow = af.Workflow("rows")
+    flow.map(embed, flow.map(abs, range(2), id="first"), id="row", batch_size=2)
+    run = submit(bench, flow)
+    for call in take_calls(bench):
+        complete(bench, call)
+    [call] = take_calls(bench)
+    bench.client(RetryRun(run.id, ("first[1]",)))
+    fail(bench, call)
+    play(bench)
+    assert failed(run) == []
