@@ -17,7 +17,7 @@ ever.
 from __future__ import annotations
 
 from agentflow.core.control import task_life
-from agentflow.core.control.commands import FIRST_CACHED
+from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import SETTLED, FailedRow, Halving, RunState, StateCode
 from agentflow.core.control.tables import Tables
 
@@ -62,16 +62,15 @@ def _advance(tables: Tables, run: RunState, function: int, halving: Halving) -> 
 
 
 def _note_success(run: RunState, function: int, halving: Halving) -> None:
-    """Look for a completed call among the run's new changes. Ordinary completions thus need not know of halving."""
+    """Look for a completed call among the run's new attempts. Ordinary completions thus need not know of halving."""
     if halving.has_succeeded:
         return
-    changed = run.changes[halving.changes_seen :]
-    halving.changes_seen = len(run.changes)
+    ended = run.history[halving.attempts_seen :]
+    halving.attempts_seen += len(ended)
     halving.has_succeeded = any(
-        0 <= run.value[task] < FIRST_CACHED
-        and run.function(task) == function
-        and run.option(task).joint is not None
-        for task in changed
+        run.function(row.task) == function and run.option(row.task).joint is not None
+        for row in ended
+        if row.state is AttemptState.COMPLETED and not row.is_cached
     )
 
 

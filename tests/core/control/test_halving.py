@@ -94,6 +94,14 @@ def test_cached_rows_are_no_success(bench):
     assert len(play(bench, bad=range(49))) == 6 + MOST_BLIND_CALLS
 
 
+def test_rows_that_a_worker_finds_in_the_cache_are_no_success(bench):
+    bench.workers(slots=1)
+    submit_map(bench, 56, 8)
+    [call] = take_calls(bench)
+    complete(bench, call, is_cached=True)
+    assert len(play(bench, bad=range(56))) == 6 + MOST_BLIND_CALLS
+
+
 def test_a_retry_of_the_run_may_halve_as_often_again(bench):
     bench.workers()
     run = submit_map(bench, 32, 8)
