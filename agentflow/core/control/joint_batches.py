@@ -58,6 +58,9 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
         return False
     # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
     tickets = [ticket for lane in lanes for ticket in lane.tickets_with_tasks()]
+    # Other rows never join a half, and those that are aside may wait for it.
+    if any(each.task in each.run.half_of for each in tickets):
+        return False
     one_of_each = {(each.run.id, origin_of(each.run, each.task)): each for each in tickets}
     return all(pending_row(each.run, each.task) is not None for each in one_of_each.values())
 

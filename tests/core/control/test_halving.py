@@ -143,3 +143,14 @@ def test_a_row_is_not_blamed_because_the_outcomes_of_the_others_were_outdated(be
     fail(bench, call)
     play(bench)
     assert failed(run) == []
+
+
+def test_a_half_does_not_wait_for_rows_whose_inputs_are_aside(bench):
+    bench.workers()
+    flow = af.Workflow("one function twice")
+    flow.map(embed, flow.map(embed, range(4), id="first", batch_size=2), id="second", batch_size=2)
+    run = submit(bench, flow, hits=["first[0]", "first[1]"])
+    second, first = sorted(take_calls(bench), key=items_of)
+    bench.apply(*[report_of(bench, call, Settlement.FAILED, error=BAD_ROW) for call in (second, first)])
+    play(bench, bad=range(4))
+    assert run.done
