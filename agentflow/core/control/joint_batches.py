@@ -4,11 +4,13 @@ A *joint* batch is a batch whose tasks are not called one after another: its fun
 task is a *row* of that call, and still has an attempt, a result and an error of its own. The first attempt *carries* the
 others. Only it holds the resources, locks, permits and shared slot, so that all limits apply to calls.
 
-The rows of a map have lanes of their own, so a batch is the next tasks of one lane. Rows that become ready one by one, as
+The rows of a map have lanes of their own, so a batch is the next tasks of one run in a lane. Rows that become ready one by one, as
 other tasks produce their items, wait there until they fill a batch. For the batches that fail, see `halving`.
 """
 
 from __future__ import annotations
+
+from typing import Final
 
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.control.demand import Demand
@@ -17,21 +19,24 @@ from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Tables
 
+MAX_FILLING: Final = 8
+"""Rows stop waiting when they would fill so many batches, although of different runs. That bounds the cost of the check."""
+
 
 def serve_rows(tables: Tables, head: Head) -> list[Ticket]:
     """Remove the tasks that share the call of one that has just left its lane, and return their tickets."""
     first, demand, lane = head
     assert demand.joint is not None, "only such a map has rows"
+    run = first.run
     tickets: list[Ticket] = []
     while 1 + len(tickets) < demand.joint.size:
-        ticket = lane.first()
-        if (
-            ticket is None
-            or ticket.run is not first.run
-            or not _may_share_call(first.run, first.task, ticket.task)
-        ):
+        ticket, serve = lane.first(), tables.queue.serve
+        # Only rows that have become ready one by one can lie between those of other runs.
+        if ticket is not None and ticket.run is not run and demand.joint.waits_to_fill:
+            ticket, serve = lane.first_of_run(run), tables.queue.serve_of_run
+        if ticket is None or ticket.run is not run or not _may_share_call(run, first.task, ticket.task):
             break
-        tables.queue.serve(Head(ticket, demand, lane))
+        serve(Head(ticket, demand, lane))
         tickets.append(ticket)
     return tickets
 
@@ -54,15 +59,20 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
     if joint is None or not joint.waits_to_fill:
         return False
     lanes = tables.queue.lanes_of_map(joint)
-    if sum(lane.size for lane in lanes) >= joint.size:
+    if sum(lane.size for lane in lanes) >= joint.size * MAX_FILLING:
         return False
-    # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
     tickets = [ticket for lane in lanes for ticket in lane.tickets_with_tasks()]
     # Other rows never join a half, and those that are aside may wait for it.
     if any(each.task in each.run.half_of for each in tickets):
         return False
-    one_of_each = {(each.run.id, origin_of(each.run, each.task)): each for each in tickets}
-    return all(pending_row(each.run, each.task) is not None for each in one_of_each.values())
+    by_map: dict[object, list[Ticket]] = {}
+    for each in tickets:
+        by_map.setdefault((each.run.id, origin_of(each.run, each.task)), []).append(each)
+    # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
+    return all(
+        len(rows) < joint.size and pending_row(rows[0].run, rows[0].task) is not None
+        for rows in by_map.values()
+    )
 
 
 def pending_row(run: RunState, task: int) -> int | None:

@@ -105,7 +105,14 @@ class Lane(msgspec.Struct):
         """Return the first ticket, with the task that it would serve, or None if the lane is empty."""
         if not self.tickets:
             return None
-        first = self.tickets[0]
+        return self._with_task(self.tickets[0])
+
+    def first_of_run(self, run: RunState) -> Ticket | None:
+        """Like `first`, for the tickets of one run."""
+        index = self._index_of_run(run)
+        return None if index is None else self._with_task(self.tickets[index])
+
+    def _with_task(self, first: Ticket) -> Ticket:
         if first.task != POOLED:
             return first
         _, task = self.pools[first.run.id][0]
@@ -206,18 +213,21 @@ class Lane(msgspec.Struct):
 
     def pop_of_run(self, run: RunState) -> Ticket | None:
         """Like `pop`, for the first ticket of one run. Return None if it has none."""
+        index = self._index_of_run(run)
+        if index is None:
+            return None
+        self.tickets.rotate(-index)
+        first = self.pop()
+        self.tickets.rotate(index)
+        return first
+
+    def _index_of_run(self, run: RunState) -> int | None:
         tickets = self.tickets
         start = self._search_start(run)
         tickets.rotate(-start)
         distance = next((index for index, ticket in enumerate(tickets) if ticket.run is run), None)
         tickets.rotate(start)
-        if distance is None:
-            return None
-        index = (start + distance) % len(tickets)
-        tickets.rotate(-index)
-        first = self.pop()
-        tickets.rotate(index)
-        return first
+        return None if distance is None else (start + distance) % len(tickets)
 
     # --- removing and shifting ------------------------------------------------------------------------------
 

@@ -275,6 +275,13 @@ class ReadyQueue:
         assert first.number == ticket.number, "a lane is served from its head"
         self.depth[lane.priority] -= 1
 
+    def serve_of_run(self, head: Head) -> None:
+        """Like `serve`, for the first ticket of a run in a lane."""
+        ticket, demand, lane = head
+        self._mark_stale(demand)
+        lane.pop_of_run(ticket.run)
+        self.depth[lane.priority] -= 1
+
     def take(self, run: RunState, demand: Demand) -> Ticket | None:
         """Remove one of a run's tasks with this demand, ahead of other runs, and return its ticket if there is one.
 

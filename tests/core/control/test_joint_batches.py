@@ -118,6 +118,17 @@ def test_the_last_rows_of_a_run_do_not_wait_for_those_of_another(bench):
     assert [0, 1] in [items_of(call) for call in take_calls(bench) if call[0].run is run]
 
 
+def test_two_runs_whose_rows_become_ready_in_turns_both_get_full_batches(bench):
+    bench.workers(slots=16)
+    submit(bench, two_stages(6, 3))
+    submit(bench, two_stages(6, 3))
+    batches = []
+    for call in sorted(take_calls(bench), key=items_of):
+        complete(bench, call)
+        batches += assigned(bench)
+    assert batches == [[0, 1, 2], [0, 1, 2], [3, 4, 5], [3, 4, 5]]
+
+
 def test_a_row_does_not_wait_for_one_that_depends_on_it(bench):
     bench.workers()
     flow = af.Workflow("rows")
