@@ -83,7 +83,8 @@ def check_limits(options, calls, opened):
         for key in (*shared.get("locks", ()), *shared.get("resources", ())):
             limited[f"the only {key!r}", 1] += own
         if "rate_limit" in shared and own:
-            periods = math.ceil(len(own) / int(shared["rate_limit"].partition("/")[0])) - 1
+            most_rows = max(each.get("batch_size", 1) for each in (first, *others))
+            periods = math.ceil(len(own) / most_rows / int(shared["rate_limit"].partition("/")[0])) - 1
             secs = max(call.started for call in own) - opened
             require(
                 secs >= periods * RATE_PERIOD_SECS, "limit", f"{len(own)} calls of {function} in {secs} s"

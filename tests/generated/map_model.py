@@ -32,16 +32,19 @@ class Item(NamedTuple):
     later: Call
 
 
-def model_of(method, function, inputs, options):
+def model_of(method, function, inputs, options, *, stem):
     """Return the items of each task, by its id."""
     constants = {name: options[name] for name in options.keys() & inspect.signature(function).parameters}
+    converts = method == "apply" and "batch_size" not in options
     tasks, attempt = {}, sequential.current_task()
     for position, args in enumerate(arguments_of(method, function, inputs)):
-        attempt.task, calls = f"{function.__name__}[{position // options.get('chunksize', 1)}]", []
+        attempt.task, calls = f"{stem}[{position // options.get('chunksize', 1)}]", []
         for attempt.number in (1, 2):
             if "task_seed" in options:
                 seed_generators(options["task_seed"], position)
-            calls.append(contextvars.Context().run(call, function, *copy.deepcopy((args, constants))))
+            calls.append(
+                contextvars.Context().run(call, function, *copy.deepcopy((args, constants)), converts)
+            )
             if calls[-1].error is None:
                 break
         tasks.setdefault(attempt.task, []).append(Item(position, calls[0], calls[-1]))
@@ -64,7 +67,7 @@ def seed_generators(seed, position):
     np.random.seed(np.frombuffer(digest[16:], "<u4"))
 
 
-def call(function, args, constants):
+def call(function, args, constants, converts):
     process = os.getpid()
     with all_output() as output:
         try:
@@ -77,7 +80,7 @@ def call(function, args, constants):
             value = asyncio.run(value)
         elif isinstance(value, sequential.Workflow):
             value = sequential.Cluster().submit(value).result()
-        elif isinstance(args[0], pd.Series) and type(value) in (np.float64, np.int64, np.bool_):
+        elif converts and isinstance(args[0], pd.Series) and type(value) in (np.float64, np.int64, np.bool_):
             value = value.item()  # `apply` converts these for a function of a row
     return Call(copy.deepcopy(value), None, output.getvalue())
 

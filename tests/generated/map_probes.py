@@ -20,7 +20,9 @@ from toolbox import describe, scribble
 import agentflow as af
 
 TASK_COLUMNS = "task state attempts error cached submitted_s"
-ATTEMPT_COLUMNS = "task number state error stdout function worker assigned_s started_s finished_s run_s cpu_s"
+ATTEMPT_COLUMNS = (
+    "attempt task number state error stdout function worker assigned_s started_s finished_s run_s cpu_s"
+)
 
 CLOCK_SECS = 1e-3
 SLEEP_SECS = {"is slow": 0.004, "is very slow": 0.15}
@@ -138,12 +140,12 @@ class LongMap:
     def check(self):
         """Wait for the run, and compare all that it tells with the model."""
         if probes.trial.is_oracle:
-            probes.trial.expected.append(model_of(self.method, self.function, self.inputs, self.options))
+            probes.trial.expected.append(self.model())
             return
         model = probes.trial.expected.popleft()
         self.wait()
         rows, attempts = tables_of(self.run)
-        outcomes = {task: self.check_task(rows[task], attempts[task], items) for task, items in model.items()}
+        outcomes = self.check_tasks(model, rows, attempts)
         check_overlap(itertools.chain(*attempts.values()))
         self.check_hits({task: rows[task] for task in model})
         # Each reader changes what it has read, which the next one must not see.
@@ -159,12 +161,30 @@ class LongMap:
             model, [each for task in model if not rows[task].cached for each in attempts[task]]
         )
 
+    def model(self):
+        return model_of(self.method, self.function, self.inputs, self.options, stem=self.function.__name__)
+
+    def check_tasks(self, model, rows, attempts):
+        return {task: self.check_task(rows[task], attempts[task], items) for task, items in model.items()}
+
+    def ends_at_error(self):
+        """An error ends a chunk of `map`, but not one of `apply`."""
+        return self.method == "map"
+
+    def secs_of(self, attempt):
+        return attempt.run_s
+
+    def items_called(self, model, attempt):
+        """Return each item that an attempt has reached, with its call."""
+        items = model[attempt.task]
+        return list(zip(items, self.calls_in(items, attempt.number), strict=False))
+
     def calls_in(self, items, number):
-        """Return the calls that an attempt makes. An error ends a chunk of `map`, but not one of `apply`."""
+        """Return the calls that an attempt makes."""
         calls = []
         for item in items:
             calls.append(item.first if number == 1 else item.later)
-            if calls[-1].error and self.method == "map":
+            if calls[-1].error and self.ends_at_error():
                 break
         return calls
 
@@ -207,7 +227,10 @@ class LongMap:
         """Return whether an attempt may have ended without an answer from its function."""
         match attempt.state:
             case "TIMED_OUT":  # on a busy machine, any call may take that long
-                return "timeout" in self.options and attempt.run_s >= self.options["timeout"] - CLOCK_SECS
+                return (
+                    "timeout" in self.options
+                    and self.secs_of(attempt) >= self.options["timeout"] - CLOCK_SECS
+                )
             case "CANCELLED":
                 return "cancel" in self.faults
             case "FAILED":  # no other task was left in its process, so the crash is known to be its own
@@ -231,9 +254,8 @@ class LongMap:
             is_right = marks_in(printed) == marks_in(wanted)
         require(is_right, "wrong output", f"{story}, and printed {attempt.stdout!r}, not {wanted!r}")
         slept = sum(SLEEP_SECS.get(self.traits.get(each.position), 0) for each in items[: len(calls)])
-        require(
-            attempt.run_s >= slept - CLOCK_SECS, "times", f"{story}, and slept {slept} s in {attempt.run_s} s"
-        )
+        secs = self.secs_of(attempt)
+        require(secs >= slept - CLOCK_SECS, "times", f"{story}, and slept {slept} s in {secs} s")
 
     def check_hits(self, rows):
         """Require that exactly the known tasks were not computed."""
@@ -301,11 +323,10 @@ class LongMap:
         is_exact = "cancel" not in self.faults and "worker" not in self.faults
         is_exact &= all(map(has_answer, own))
         called, output = collections.Counter(), ""
-        for attempt in own:
-            if has_answer(attempt):
-                calls = self.calls_in(model[attempt.task], attempt.number)
-                called.update(item.position for item in model[attempt.task][: len(calls)])
-                output += "".join(each.output for each in calls)
+        for attempt in filter(has_answer, own):
+            for item, call in self.items_called(model, attempt):
+                called[item.position] += 1
+                output += call.output
         if self.calls is not None:
             check_counts("call", called, collections.Counter(self.calls), is_exact=is_exact)
         wanted, shown = (

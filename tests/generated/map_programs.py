@@ -9,6 +9,7 @@ import random
 import textwrap
 
 from programs import SEPARATOR, moving, tuning
+from sequential import ROWS_SUFFIX
 from writer import Writer, listed
 
 IMPORTS = """\
@@ -17,6 +18,7 @@ import numpy as np
 import pandas as pd
 import agentflow as af
 import toolbox
+from batched_probes import BatchedMap
 from map_probes import LongMap, close
 from probes import PATIENT
 from thresholds import shrink
@@ -96,6 +98,17 @@ NOT_IN_CHUNKS = {
 }
 """The calls of a chunk are one task, so they share a context, and only a task may return these."""
 
+NOT_IN_BATCHES = {
+    *NOT_IN_CHUNKS,
+    "asks for its task",
+    "changes a constant",
+    "changes an earlier result",
+    "draws",
+    "draws in a thread",
+    "forks",
+}
+"""With `batch_size=`, rows also share one call and its arguments, and `task_seed=` is refused."""
+
 NOT_REPEATABLE = {"changes an earlier result", "seeds"}
 """With these, all calls depend on a global or a generator that has changed by the second run."""
 
@@ -114,13 +127,13 @@ FORMS = (
 """The method, the function's parameters, the code that reads them, and the inputs."""
 
 
-def write_maps(seed, on):
-    w = Writer(random.Random(f"maps {on} {seed}"), on)
+def write_maps(seed, on, *, is_batched=False):
+    w = Writer(random.Random(f"{'batched ' * is_batched}maps {on} {seed}"), on)
     w.masters, w.has_cache = w.pick(1, 3), w.has_cache and w.chance(0.8)
     # Small thresholds make small batches, so most programs keep the real ones.
     steps = [IMPORTS, *(tuning(seed) if w.chance(0.25) else ()), *moving(w), *HELPERS, opening(w)]
     for _ in range(3):
-        steps += long_map(w)
+        steps += long_map(w, is_batched)
     return SEPARATOR.join([*steps, f"close(cluster, {on!r})"]) + "\n"
 
 
@@ -140,7 +153,7 @@ def opening(w):
     return f"cluster = af.Cluster({listed(*settings, '**PATIENT')})"
 
 
-def long_map(w):
+def long_map(w, is_batched):
     """Yield the cells that define a map, run it, and perhaps run it again."""
     number, count = next(w.numbers), w.rng.randrange(300, w.pick(700, 700, 700, 3000))
     method, parameters, preamble, inputs = w.pick(*FORMS)
@@ -149,6 +162,9 @@ def long_map(w):
         options["executor"] = own
     executor = own or w.executor
     fault = w.pick(None, None, None, "timeout", "cancel", "leader", "worker")
+    if is_batched:
+        options.pop("chunksize", None)
+        options |= choose_batch_options(w, fault)
     is_repeated = w.has_cache or (not w.has_initializer and w.chance(0.35))
     traits = choose_traits(w, parameters, options, is_repeated)
     if {"draws", "draws in a thread"}.intersection(traits):
@@ -175,10 +191,14 @@ def long_map(w):
     yield f"def f{number}({listed(parameters, *constants)}):\n{code}"
 
     job = f"job{number}"
-    arguments = (
-        f"cluster, {w.on!r}, {method!r}, f{number}, [{inputs.format(count=count)}], {options}, traits{number}"
-    )
-    yield f"{job} = LongMap({listed(arguments, f'calls{number}' * is_counted)})"
+    function = f"f{number}{ROWS_SUFFIX * is_batched}"
+    arguments = f"cluster, {w.on!r}, {method!r}, {function}, [{inputs.format(count=count)}], {options}, traits{number}"
+    arguments = listed(arguments, f"calls{number}" * is_counted)
+    if is_batched:
+        yield function_of_rows(w, number, parameters, constants)
+        yield f"{job} = BatchedMap({arguments}, of_row=f{number})"
+    else:
+        yield f"{job} = LongMap({arguments})"
     steps = []
     if fault in ("cancel", "leader", "worker"):
         steps.append(f"reach({w.rng.random():.2f})")
@@ -205,6 +225,23 @@ def choose_options(w):
     return {name: value for share, each in choices if w.chance(share) for name, value in each.items()}
 
 
+def choose_batch_options(w, fault):
+    limits = [{}, {}, {"rate_limit": "200/50ms"}]
+    if fault != "timeout":  # a call that hangs would keep these from all others
+        limits += [{"max_running": w.pick(1, 2)}, {"locks": ["db"]}]
+    return {"batch_size": w.pick(3, 8, 32, 32, 100, 5000), **w.pick(*limits)}
+
+
+def function_of_rows(w, number, parameters, constants):
+    """Write the function of a map with `batch_size=`, which calls that of one row."""
+    rows = f"zip({parameters})"
+    if parameters == "row":
+        rows = "[(each,) for _, each in row.iterrows()]"
+    results = f"f{number}({listed('*each', *constants)}) for each in {rows}"
+    returned = w.pick(f"[{results}]", f"[{results}]", f"tuple({results})", f"({results})")
+    return f"def f{number}{ROWS_SUFFIX}({listed(parameters, *constants)}):\n    return {returned}"
+
+
 def choose_traits(w, parameters, options, is_repeated):
     shares = dict.fromkeys(TRAITS, w.pick(0.1, 0.3, 0.6))
     # One of these changes how all calls of the map are made.
@@ -221,6 +258,8 @@ def choose_traits(w, parameters, options, is_repeated):
         excluded.add("changes a constant")
     if "chunksize" in options:
         excluded |= NOT_IN_CHUNKS
+    if "batch_size" in options:
+        excluded |= NOT_IN_BATCHES
     if is_repeated:
         excluded |= NOT_REPEATABLE
     return [trait for trait, share in shares.items() if w.chance(share) and trait not in excluded]

@@ -19,7 +19,7 @@ import accounting
 import journal
 import thresholds
 from comparing import TASK_ERRORS, check_draws, compare, require
-from sequential import Failure, Results
+from sequential import ROWS_SUFFIX, Failure, Results
 from toolbox import describe, scribble
 
 import agentflow as af
@@ -229,7 +229,8 @@ def audit_tables(run):
         require(is_right, "tables", f"{task} is {states.get(task)}, and the loop has {wanted!r:.100}")
     recorded = collections.defaultdict(list)
     for row in attempts.dropna(subset="function").sort_values("number").fillna({"stdout": ""}).itertuples():
-        if not may_omit(twin.cluster, row.function) and not may_repeat(twin.cluster, row.function):
+        is_exact = not may_omit(twin.cluster, row.function) and not may_repeat(twin.cluster, row.function)
+        if is_exact and not row.function.endswith(ROWS_SUFFIX):  # the first row of a batch has all its output
             recorded[row.task].append(row.stdout)
     for task, texts in recorded.items():
         wanted = printed.get(task, [""] * len(texts))  # a task that only takes a part of a result

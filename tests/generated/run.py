@@ -2,10 +2,12 @@
 
     python tests/generated/run.py --on threads --seeds 0:1000 --jobs 2
     python tests/generated/run.py --maps --on processes --seeds 0:100
+    python tests/generated/run.py --batched --on auto --seeds 0:100
     python tests/generated/run.py --on home --seeds 7 --print > program.py
     python tests/generated/run.py --as ipython program.py
 
 With `--on auto`, moves.py makes calls move between threads and processes. With `--on mixed`, each function also draws an `executor=`.
+With `--batched`, maps have `batch_size=`; see batched_programs.py, and for `--maps` batched_probes.py.
 
 A seed fixes a program, but not its timing. A program that fails is shrunk and printed; pass it as a file to run it again.
 
@@ -18,11 +20,13 @@ For what an item in a batch may do, add a trait to map_programs.py. Its model is
 import argparse
 import collections
 import contextlib
+import functools
 import sys
 import textwrap
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from batched_programs import write_batched_program
 from campaign import Interpreter
 from map_programs import write_maps
 from programs import PLACES, write_program
@@ -38,6 +42,7 @@ def main():
     parser.add_argument("files", nargs="*", type=Path, help="programs to run in place of generated ones")
     parser.add_argument("--on", choices=PLACES, default="threads")
     parser.add_argument("--maps", action="store_true", help="generate long maps of brief calls")
+    parser.add_argument("--batched", action="store_true", help="give the maps batch_size=")
     parser.add_argument("--seeds", type=parse_seeds, default="0:20", help="such as 0:100 or 3,17")
     parser.add_argument("--as", dest="mode", choices=MODES, help="by default, odd seeds run in IPython")
     parser.add_argument("--jobs", type=int, default=1, help="the number of programs that run at once")
@@ -51,7 +56,10 @@ def main():
     if args.maps and args.on == "dask":
         parser.error("--maps does not run on Dask")
 
-    prefix, write = ("maps-", write_maps) if args.maps else ("", write_program)
+    prefix = "batched-" * args.batched + "maps-" * args.maps
+    write = write_batched_program if args.batched else write_program
+    if args.maps:
+        write = functools.partial(write_maps, is_batched=args.batched)
     programs = [(args.mode or "script", path.stem, path.read_text()) for path in args.files] or [
         (args.mode or MODES[seed % 2], f"{prefix}{args.on}-{seed}", write(seed, args.on))
         for seed in args.seeds

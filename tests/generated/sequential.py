@@ -17,6 +17,9 @@ import types
 File = pathlib.Path
 Backoff = dict
 
+ROWS_SUFFIX = "_rows"
+"""A map with `batch_size=` has a function with this suffix, which calls the one without it on each row."""
+
 _attempt = types.SimpleNamespace(task="", number=0, progress=lambda done, total: None)
 
 
@@ -97,6 +100,8 @@ class Workflow:
         return Handle(options["id"])
 
     def map(self, function, *args, **options):
+        if "batch_size" in options:
+            function = function.__globals__[function.__name__.removesuffix(ROWS_SUFFIX)]
         self.nodes[options["id"]] = Node(function, args, options, is_map=True)
         return Handle(options["id"])
 
@@ -218,7 +223,8 @@ class Run:
             own = item if isinstance(item, Zipped) else [item]
             self.evaluate_task(each, node, (*own, *shared), prefix)
         has_raised = any(len(self.printed.get(each, ())) > 1 or causes_of([self.tasks[each]]) for each in ids)
-        if has_raised and "chunksize" in node.options and not self.return_exceptions:
+        is_chunked = "chunksize" in node.options and not self.return_exceptions
+        if has_raised and (is_chunked or "batch_size" in node.options):
             self.cluster.in_failed_chunks.add(node.function.__name__)
         if expands_later:
             self.tasks[task] = gathered([self.tasks[each] for each in ids])
@@ -392,7 +398,7 @@ class Cluster:
         self.may_skip = set()
         """The names of the functions of which a real cluster may not have been asked for every call."""
         self.in_failed_chunks = set()
-        """The names of the functions that raised under `chunksize=`, which ends or repeats the whole chunk."""
+        """The names of the functions that raised under `chunksize=` or `batch_size=`, which ends or repeats other calls."""
         self.counting = set()
         """The names of the functions that read the number of their attempt."""
         self.unkept = set()

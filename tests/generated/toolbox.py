@@ -5,6 +5,7 @@ NumPy and pandas are imported on demand, since each worker process would pay for
 """
 
 import contextlib
+import copy
 import importlib.util
 import os
 import threading
@@ -138,6 +139,11 @@ def scribble(value):
             value.add(-1)
         case "Drawn":
             scribble(value.value)
+
+
+def separate(rows):
+    """Return a copy of the arguments of each row, as a call of its own would get them."""
+    return [copy.deepcopy(row) for row in rows]
 
 
 def draws_in(*values):
