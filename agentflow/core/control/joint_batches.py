@@ -18,6 +18,7 @@ from agentflow.core.control.heads import Head
 from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Tables
+from agentflow.ids import AttemptId, RunId
 
 MAX_FILLING: Final = 8
 """Rows stop waiting when they would fill so many batches, although of different runs. That bounds the cost of the check."""
@@ -65,13 +66,14 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
     # Other rows never join a half, and those that are aside may wait for it.
     if any(each.task in each.run.half_of for each in tickets):
         return False
-    by_map: dict[object, list[Ticket]] = {}
+    by_map: dict[tuple[RunId, tuple[int, AttemptId]], list[int]] = {}
     for each in tickets:
-        by_map.setdefault((each.run.id, origin_of(each.run, each.task)), []).append(each)
-    # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another.
+        by_map.setdefault((each.run.id, origin_of(each.run, each.task)), []).append(each.task)
+    # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another. The lowest row
+    # stands for a map, since the order of the lanes differs between masters that have loaded a snapshot and others.
     return all(
-        len(rows) < joint.size and pending_row(rows[0].run, rows[0].task) is not None
-        for rows in by_map.values()
+        len(rows) < joint.size and pending_row(tables.runs[run_id], min(rows)) is not None
+        for (run_id, _), rows in by_map.items()
     )
 
 

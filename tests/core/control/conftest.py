@@ -27,9 +27,9 @@ class Bench:
         self.number = 0
         self.placed = []
 
-    def apply(self, *ops, at=None):
+    def apply(self, *ops, at=None, step=0.0):
         at = self.plane.at if at is None else at
-        batch = decode(encode(Batch(at, ops)))
+        batch = decode(encode(Batch(at, ops, step)))
         twin = load(save(self.plane))
         answers = self.plane.apply(batch)
         self.plane.check_invariants()

@@ -78,7 +78,8 @@ def test_the_call_is_made_once_however_often_its_rows_are_sent(busy):
     busy.hear("m1", orders(*ROWS))
     busy.hear("m1", orders(5, 6))
     assert calls(busy) == [[4, 5, 6]]
-    assert not (busy.machine.running or busy.machine.finished)
+    assert not (busy.machine.running)
+    assert not (busy.machine.finished)
 
 
 def test_only_the_first_row_has_the_output_of_a_call_that_returns(busy):
@@ -107,7 +108,8 @@ def test_a_stopped_call_reports_no_row(busy):
     busy.hear("m1", orders(stop=ROWS))
     busy.take(returned(as_range()))
     assert Abandon(4) in busy.effects
-    assert not (completions(busy) or busy.machine.running)
+    assert not (completions(busy))
+    assert not (busy.machine.running)
 
 
 def test_a_rate_limited_batch_that_was_ignored_as_stale_is_sent_again_whole(council, worker):
