@@ -19,7 +19,15 @@ from joint_maps import (
 from msgspec.structs import replace
 
 import agentflow as af
-from agentflow.core.control.commands import CancelRun, ErrorReport, Overdue, RetryRun, Settlement
+from agentflow.core.control.commands import (
+    CancelRun,
+    ClientOp,
+    ErrorReport,
+    ForgetRun,
+    Overdue,
+    RetryRun,
+    Settlement,
+)
 from agentflow.core.control.rules import RULES
 from agentflow.execution.submission.joint_calls import JointCall, is_of_whole_call
 
@@ -112,10 +120,10 @@ def test_a_retry_of_the_run_may_halve_as_often_again(bench):
 
 
 @pytest.mark.parametrize("slots", [1, 32])
-def test_every_bad_row_stands_alone_even_if_all_batches_have_one(bench, slots):
+def test_every_bad_row_stands_alone_even_if_all_batches_have_some(bench, slots):
     bench.workers(slots=slots)
     batches = RULES.blind_halvings + 2
-    bad = list(range(1, 4 * batches, 4))
+    bad = list(range(1, 4 * batches, 2))
     run = submit_map(bench, 4 * batches, 4)
     play(bench, bad=bad)
     assert failed(run) == bad
@@ -129,6 +137,15 @@ def test_a_cancellation_ends_the_halving(bench):
     bench.client(CancelRun(run.id))
     bench.client(RetryRun(run.id))
     assert play(bench) == [[0, 1, 2, 3], [4, 5, 6, 7]]
+
+
+def test_a_run_with_rows_aside_can_be_cancelled_and_forgotten_in_one_entry(bench):
+    bench.workers()
+    run = submit_map(bench, 8, 4)
+    for call in take_calls(bench):
+        fail(bench, call)
+    bench.apply(ClientOp("other", 1, 1, CancelRun(run.id)), ClientOp("other", 2, 1, ForgetRun(run.id)))
+    assert not bench.plane.runs
 
 
 def test_a_row_is_not_blamed_because_the_outcomes_of_the_others_were_outdated(bench):
