@@ -4,12 +4,13 @@ A *joint* batch is a batch whose tasks are not called one after another: its fun
 task is a *row* of that call, and still has an attempt, a result and an error of its own. The first attempt *carries* the
 others. Only it holds the resources, locks, permits and shared slot, so that all limits apply to calls.
 
-The rows of a map have lanes of their own, so a batch is the next tasks of one run in a lane. Rows that become ready one by one, as
-other tasks produce their items, wait there until they fill a batch. For the batches that fail, see `halving`.
+The rows of a map have lanes of their own, so a batch is the next tasks of one run in a lane. Rows that become ready one by
+one, as other tasks produce their items, wait there until they fill a batch. For the batches that fail, see `halving`.
 """
 
 from __future__ import annotations
 
+from itertools import chain
 from typing import Final
 
 from agentflow.core.control.added_tasks import origin_of
@@ -62,18 +63,17 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
     lanes = tables.queue.lanes_of_map(joint)
     if sum(lane.size for lane in lanes) >= joint.size * MAX_FILLING:
         return False
-    tickets = [ticket for lane in lanes for ticket in lane.tickets_with_tasks()]
-    # Other rows never join a half, and those that are aside may wait for it.
-    if any(each.task in each.run.half_of for each in tickets):
-        return False
     by_map: dict[tuple[RunId, tuple[int, AttemptId]], list[int]] = {}
-    for each in tickets:
-        by_map.setdefault((each.run.id, origin_of(each.run, each.task)), []).append(each.task)
+    for ticket in chain.from_iterable(lane.tickets_with_tasks() for lane in lanes):
+        rows = by_map.setdefault((ticket.run.id, origin_of(ticket.run, ticket.task)), [])
+        rows.append(ticket.task)
+        # Other rows never join a half, and those that are aside may wait for it.
+        if len(rows) == joint.size or ticket.task in ticket.run.half_of:
+            return False
     # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another. The lowest row
     # stands for a map, since the order of the lanes differs between masters that have loaded a snapshot and others.
     return all(
-        len(rows) < joint.size and pending_row(tables.runs[run_id], min(rows)) is not None
-        for (run_id, _), rows in by_map.items()
+        pending_row(tables.runs[run_id], min(rows)) is not None for (run_id, _), rows in by_map.items()
     )
 
 
