@@ -30,7 +30,7 @@ def check_present(backend):
     def check():
         account = account_of(backend)
         waits, ready = account.waits(), 0
-        running = collections.Counter(live.run.id for live in account.started.attempts.values())
+        running = collections.Counter(live.run.id for live in account.started.running().values())
         for run in account.plane.runs.values():
             states = account.started.states(run)
             others = sum(map(states.count, (StateCode.PENDING, *SETTLED)))
