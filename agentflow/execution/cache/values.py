@@ -19,6 +19,7 @@ from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
+from agentflow.execution.cache.fingerprints.value_parts import is_small_array
 from agentflow.execution.cache.folder import folder_at
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore, lost
@@ -196,6 +197,8 @@ def pack(value: Any, digests: Mapping[int, bytes], *, is_built_in: bool = False)
     """Pickle a value. `digests` has those of the run's classes, by `id`. A class's own code may raise anything."""
     if is_built_in:  # creating our pickler takes longer than pickling a small value
         return Packed(pack_value(plain_dumps(value), []))
+    if is_small_array(value):
+        return Packed(pack_value(plain_dumps(value), []), (version_of("numpy"),))
     packages: set[str] = set()
     classes: list[bytes] = []
 

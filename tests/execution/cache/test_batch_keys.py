@@ -10,6 +10,7 @@ import pytest
 from cached import cached_tasks
 
 import agentflow as af
+from agentflow.execution.cache.fingerprints import value_parts
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.cache.keys import KeyMaker, Repeats
@@ -88,6 +89,29 @@ def test_a_built_in_result_has_the_digest_and_the_pickle_that_any_result_would_g
         if type(value) is not object:
             assert digest == ArgumentHash(Budget(math.inf)).digest_of(value)
         assert pack(value, {}, is_built_in=is_built_in) == pack(value, {})
+
+
+def arrays():
+    """Yield small arrays, and others that differ from one in a single way."""
+    for dtype in [*"?bHlqefdgFD", ">f4", "m8[s]", "U2", "O", np.dtype("f4", metadata={"unit": "m"})]:
+        numbers = np.arange(24).astype(dtype)
+        yield from (numbers, numbers[:0], numbers[::2], numbers[3:4].reshape(()), numbers[None, :, None])
+        yield from (numbers.reshape(2, 3, 4), numbers.reshape(4, 6).T, numbers.reshape(4, 6).T[:, :1])
+    yield from (np.ones(10_000), np.ma.ones(3), np.frombuffer(b"read-only", "u1"), np.array([np.nan], ">f8"))
+    yield np.zeros(2, ("i4", [("low", "i2"), ("high", "i2")]))
+
+
+def test_a_small_array_has_the_digest_and_the_pickle_that_any_result_would_get(monkeypatch):
+    results, fingerprinter = list(arrays()), Fingerprinter(is_thorough=True)
+
+    def stored():
+        return [(fingerprinter.of_value(array), pack(array, {})) for array in results]
+
+    found = stored()
+    assert any(map(value_parts.is_small_array, results))
+    for module in ("fingerprints.calls", "values"):
+        monkeypatch.setattr(f"agentflow.execution.cache.{module}.is_small_array", lambda _: False)
+    assert found == stored()
 
 
 def mixed(number):

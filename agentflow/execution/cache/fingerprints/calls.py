@@ -33,8 +33,14 @@ from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import installed_name, is_local
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.fingerprints.query_variables import variables_named
-from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget, flat_digest, is_code
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge
+from agentflow.execution.cache.fingerprints.value_hash import (
+    ArgumentHash,
+    Budget,
+    flat_digest,
+    is_code,
+    small_array_digest,
+)
+from agentflow.execution.cache.fingerprints.value_parts import Incomparable, TooLarge, is_small_array
 from agentflow.introspection.bytecode import unknown_opcodes
 from agentflow.serialization.documents import has_document, is_node, root_of
 
@@ -236,6 +242,8 @@ class Fingerprinter:
         """Return the digest of the data in a value, empty if it is incomparable, the code in it, and if it `is_built_in`."""
         if digest := flat_digest(value):
             return digest, [], True
+        if is_small_array(value):
+            return small_array_digest(value), [], False
         hashed = ArgumentHash(self._budget)
         hashed.has_whole_clients = True  # the cookies of a session may be all that a task has produced
         hashed.counts_extras = True  # the digest of a result has no former version

@@ -335,6 +335,28 @@ def _head_of(container: str, length: int) -> bytes:
     return _LABEL % (container.encode(), len(digits)) + digits
 
 
+def small_array_digest(array: Any) -> bytes:
+    """Return the digest of a value for which `is_small_array` holds, much faster than a `ValueHash` does.
+
+    Examples
+    --------
+    >>> import numpy as np
+    >>> small_array_digest(np.eye(2)) == ArgumentHash(Budget(1000)).digest_of(np.eye(2))
+    True
+    """
+    return hashlib.sha256(_head_of_array(array.dtype.str, array.shape) + array.tobytes()).digest()
+
+
+@functools.lru_cache(1024)
+def _head_of_array(dtype: str, shape: tuple[int, ...]) -> bytes:
+    """Return what a `ValueHash` writes before the elements of such an array, which come last."""
+    import numpy as np
+
+    recorder, array = _Recorder(), np.empty(shape, dtype)
+    recorder.add_object(array)
+    return b"".join(recorder.labelled())[: -array.nbytes]
+
+
 def _is_numpy_number(value: Any) -> bool:
     """Return whether a value is a NumPy scalar whose type determines its dtype."""
     return (
@@ -461,7 +483,7 @@ class NumberTemplate:
         recorder.add_object(kind(1))
         at = recorder.writes.index((b"plain", data))
         self.before, self.after = recorder.writes[:at], recorder.writes[at + 1 :]
-        labelled = [_LABEL % (tag, len(piece)) + piece for tag, piece in recorder.writes]
+        labelled = recorder.labelled()
         self.head, self.tail = b"".join(labelled[: at + 1]).removesuffix(data), b"".join(labelled[at + 1 :])
         self.installed = recorder.installed
 
@@ -476,6 +498,10 @@ class _Recorder(ArgumentHash):
 
     def add_object(self, value: Any) -> None:
         self._add_parts(value)
+
+    def labelled(self) -> list[bytes]:
+        """Return what each write would have added to the hash."""
+        return [_LABEL % (tag, len(piece)) + piece for tag, piece in self.writes]
 
 
 def _name_of(code: Any) -> str:

@@ -32,6 +32,7 @@ from agentflow.introspection.lookup import find_named, is_a
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.slots import slots_of
 from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.sizes import size_bytes
 from agentflow.serialization.tensors import bytes_of, is_dense
 
@@ -227,6 +228,15 @@ def _global_name(value: Any, name: str) -> str:
 
 
 # --- NumPy and pandas -------------------------------------------------------------------------------------------
+
+
+def is_small_array(value: Any) -> bool:
+    """Return whether a value is an ordinary array with a few numbers in C order, such as an embedding."""
+    if type(value) is not getattr(sys.modules.get("numpy"), "ndarray", None):
+        return False
+    dtype = value.dtype
+    has_plain_numbers = dtype.kind in "biufc" and dtype.fields is None and not dtype.metadata
+    return bool(has_plain_numbers and value.flags.c_contiguous and 0 < value.nbytes < LARGE_BUFFER_BYTES)
 
 
 def _array(value: Any) -> Parts:
