@@ -35,6 +35,9 @@ BATCH_SIZE = 32
 WIDTH = 384
 WORD_COUNTS = (40, 60), (6, 20)
 
+ENOUGH_SECS = 110
+"""After so long, a comparison begins no further round."""
+
 LOOP = "a loop over batches"
 FIRST = "`cluster.map` with a cache"
 RERUN = "its rerun"
@@ -145,10 +148,12 @@ def one_round(texts: list[str]) -> dict[str, Times]:
 
 def compare(texts: list[str], rounds: int, aims: dict[str, float]) -> dict[str, list[str]]:
     """Print the CPU time and the elapsed time of each way, and return those two cells by its name."""
-    found = [one_round(texts) for _ in range(rounds)]
+    found, end = [], time.monotonic() + ENOUGH_SECS
+    while len(found) < rounds and time.monotonic() < end:
+        found.append(one_round(texts))
     loops = np.array([times[LOOP] for times in found])
     cells = {LOOP: [f"{secs:.1f} s" for secs in np.median(loops, axis=0)]}
-    print(f"    {LOOP:<40} {cells[LOOP][0]:>8} {cells[LOOP][1]:>8}")
+    print(f"    {LOOP:<40} {cells[LOOP][0]:>8} {cells[LOOP][1]:>8}  rounds: {len(found)}")
     for name in list(found[0])[1:]:
         ratios = np.array([times[name] for times in found]) / loops
         cpu, elapsed = np.median(ratios, axis=0)
@@ -160,7 +165,7 @@ def compare(texts: list[str], rounds: int, aims: dict[str, float]) -> dict[str, 
 
 
 def multiple(ratio: float) -> str:
-    return f"{ratio:.2f}x" if ratio >= 0.1 else f"{ratio:.3f}x"
+    return f"{ratio:.2f}x" if ratio >= 0.1 else f"{ratio:.4f}x"
 
 
 # --- Many rows --------------------------------------------------------------------------------------------------
