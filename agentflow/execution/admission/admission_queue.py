@@ -6,7 +6,8 @@ Whether a waiting batch starts is decided by the first of these rules that appli
 1. It waits if the process pool wants it to, because a process will take it; see `ThreadLimits`.
 2. It starts if it is *overdue*: no batch has started or ended for a long time; see `_count_overdue`.
 3. It waits if as many batches are running as fit into memory.
-4. It starts if fewer batches are awake than there are cores. While short calls compete for the GIL, only one may be awake.
+4. It starts if fewer batches are awake than there are cores. Only one may be awake while short calls compete for the GIL,
+   or while one call of a model fills the cores; see `note_helped_call`.
 5. It starts if it is exempt from rule 4, for example because it is urgent; see `_exempt_tickets`. Otherwise it waits.
 
 If several batches may start, `take_turn` chooses among them.
@@ -92,6 +93,9 @@ ALONE_FACTOR: Final = 4
 MAX_ALONE_SECS: Final = 16.0
 """Short calls run alone for this multiple of the time for which the GIL has limited them, up to this many seconds."""
 
+FILLED_SHARE: Final = 0.85
+"""A call fills the cores if it keeps this share of them busy."""
+
 ThreadLimits: TypeAlias = Mapping[AttemptId, int]
 """The process pool's restrictions on waiting batches, by their keys.
 
@@ -115,6 +119,8 @@ class Profile:
 
     The gate also clears it in the middle of a batch, as soon as that reports calls that have computed.
     """
+    fills_cores: bool | None = None
+    """Whether one of its calls uses all cores, or None if nothing has suggested that; see `note_helped_call`."""
     function: object = None
     """Identifies the function, as `FunctionPlacement.function` does. If the function is unknown, its run does."""
 
@@ -255,7 +261,10 @@ class AdmissionQueue:
 
     def _max_awake(self, now: float) -> int:
         """Return how many batches may be awake at once (rule 4)."""
-        durations = (profile.call_secs for profile in self._running_counts())
+        profiles = self._running_counts()
+        if any(profile.fills_cores for profile in profiles):
+            return 1
+        durations = (profile.call_secs for profile in profiles)
         are_short = all(secs is not None and secs < SHORT_SECS for secs in durations)
         return 1 if are_short and now < self._alone_until else self._cores
 
@@ -335,6 +344,18 @@ class AdmissionQueue:
         decay = 0.5 ** (busy_secs / HALF_LIFE_SECS)
         for profile in self._running_counts():
             profile.sleepers = max(sleepers.get(profile, 0), decay * profile.sleepers)
+
+    def note_helped_call(self, profile: Profile, cores_used: float, *, began_alone: bool) -> None:
+        """Record how many cores the process used during a call of a map with `batch_size=`; 0 unless helpers worked.
+
+        A model's library has a thread for each core, and two of its calls at once take a fifth longer than in turn. So if
+        such calls fill the cores together, they run alone, until one that `began_alone` for this reason leaves cores idle.
+        """
+        is_filled = cores_used >= FILLED_SHARE * self._cores
+        if profile.fills_cores is None and is_filled:
+            profile.fills_cores = True
+        elif began_alone and not is_filled:
+            profile.fills_cores = False
 
     def note_gil_trial(self, now: float, *, is_gil_bound: bool) -> None:
         """Record the result of a *trial*: a measurement of whether several batches did no more work than one would.

@@ -12,6 +12,8 @@ import pytest
 from polling import SOON
 
 import agentflow as af
+from agentflow.execution.admission.admission_queue import AdmissionQueue
+from agentflow.execution.admission.meter import Usage
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
@@ -247,3 +249,17 @@ def test_what_cannot_work_is_refused_before_any_run(sim, line, error):
     with pytest.raises(af.InvalidConfig, match=error):
         eval(line, {**globals(), "sim": sim})
     assert not sim.plane().runs
+
+
+@pytest.mark.parametrize(("size", "began_alone"), [(2, [False, True, True]), (None, [])])
+def test_only_calls_with_batch_size_run_alone_because_they_fill_the_cores(monkeypatch, size, began_alone):
+    def note(queue, profile, cores_used, *, began_alone, real=AdmissionQueue.note_helped_call):
+        noted.append(began_alone)
+        real(queue, profile, cores_used, began_alone=began_alone)
+
+    noted = []
+    monkeypatch.setattr(Usage, "helped_cores", 10_000)
+    monkeypatch.setattr(AdmissionQueue, "note_helped_call", note)
+    with af.Cluster() as cluster:
+        cluster.map(list, [[0]] * 6, batch_size=size, max_running=1).wait(SOON)
+    assert noted == began_alone

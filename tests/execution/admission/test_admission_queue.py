@@ -194,3 +194,23 @@ def test_old_batches_do_not_go_before_urgent_ones_but_get_turns():
         [key] = queue.advance(now, 1)
         served.append(queue.running[key].order.priority)
     assert served == [4, 4, 4, 4, 1, 4, 4]
+
+
+@on_any_machine
+def test_a_model_runs_alone_while_one_call_fills_the_cores(cores):
+    profile = Profile(call_secs=1)
+    queue = queue_of(*batches(profile), cores=cores)
+    queue.note_helped_call(profile, 0.0, began_alone=False)  # it was loading
+    assert count_running(queue, profile) == cores
+    for began_alone, used in [(False, cores), (False, 0.0), (True, 0.9 * cores)]:
+        queue.note_helped_call(profile, used, began_alone=began_alone)
+        assert count_next(queue, profile) == 1
+
+
+@on_any_machine
+def test_a_model_that_leaves_cores_idle_alone_gets_all_of_them_for_good(cores):
+    profile = Profile(call_secs=1, fills_cores=True)
+    queue = queue_of(*batches(profile), cores=cores)
+    for began_alone, used in [(True, 0.6 * cores), (False, cores)]:
+        queue.note_helped_call(profile, used, began_alone=began_alone)
+        assert count_next(queue, profile) == cores
