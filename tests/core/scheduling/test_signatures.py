@@ -127,6 +127,7 @@ def test_the_signature_that_people_read_has_the_defaults_that_hold(method):
         1.0,
     )
     assert "UNSET" not in str(inspect.signature(method))
-    flow = Workflow()
-    task = flow.add(abs, 1, **shown)
-    assert task.node == Workflow().add(abs, 1).node
+    given, default = Workflow(), Workflow()
+    getattr(given, method.__name__)(len, [[]], **shown)
+    getattr(default, method.__name__)(len, [[]])
+    assert given.to_dict() == default.to_dict()
