@@ -26,8 +26,8 @@ mutant(
     "drops the values that a batch holds when it is cut short",
     (
         "agentflow.execution.worker.batch_run",
-        "        self._store_held()\n        reports = [",
-        "        reports = [",
+        "        self._store_held()\n        if self._is_cancelled:",
+        "        if self._is_cancelled:",
     ),
     killers=FUZZER,
 )
