@@ -12,8 +12,8 @@ from typing import Final
 
 from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.control.commands import Cap
-from agentflow.core.control.demand import Demand
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.demand import Demand
 from agentflow.core.nodes.worker import Resize
 from agentflow.ids import NodeId
 

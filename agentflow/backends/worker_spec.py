@@ -9,8 +9,8 @@ from typing import Any, Final
 from agentflow._util import validate
 from agentflow._util.numeric import number
 from agentflow.core.control.commands import EngineOffer, RegisterWorker, TaskOptions
-from agentflow.core.control.demand import demand_of
 from agentflow.core.control.placement import new_worker_state
+from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.scheduling.workers import DEFAULT_GROUP
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId

@@ -11,7 +11,7 @@ mutant(
     "a_kept_value_is_not_consumed",
     "lets the last reader consume a value that the user keeps",
     ("agentflow.core.nodes.orders", " and not run.is_kept(each):", ":"),
-    killers=["tests/core/control/test_batching.py::test_nobody_may_consume_a_value_that_is_kept"],
+    killers=["tests/core/control/queue/test_batching.py::test_nobody_may_consume_a_value_that_is_kept"],
 )
 mutant(
     SUBTLE,

@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
-from agentflow.core.control.demand import demand_of
 from agentflow.core.control.joint_batches import waits_for_rows
 from agentflow.core.control.placement import TOLERANCE, WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.runs import RunState
 from agentflow.ids import NodeId, RunId
 

@@ -8,8 +8,8 @@ from functools import cached_property
 
 from agentflow.backends.started import Started
 from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Reason, Wait, largest_first
-from agentflow.core.control.lanes import POOLED
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.lanes import POOLED
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId, RunId
 

@@ -15,8 +15,8 @@ from agentflow.backends.waiting.causes import Cause, Moment, Occupant, Past, Rea
 from agentflow.backends.waiting.passages import Passage, passages_of
 from agentflow.backends.waiting.present import Account
 from agentflow.backends.waiting.steps import Step
-from agentflow.core.control.demand import Demand, demand_of
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.demand import Demand, demand_of
 from agentflow.core.control.runs import RunState
 from agentflow.ids import AttemptId
 

@@ -17,11 +17,10 @@ The path of a client command, such as `KeySet` or `SubmitRun`:
 The path of a task:
 
 1. `Plane._submit` creates the run's columns with `runs.start_run`. `Tables.make_all_ready` puts the tasks without
-   dependencies into the `ready_queue`, grouped by `demand`; the others are PENDING.
-2. After each log entry, `assigning.assign_tasks` assigns ready tasks to the workers that `placement` chooses. Each
+   dependencies into the `queue`, grouped by their demands; the others are PENDING.
+2. After each log entry, `queue.assigning.assign_tasks` assigns ready tasks to the workers that `placement` chooses. Each
    becomes RUNNING with a `Live` attempt, and the leader collects its `Start` with `Plane.take_effects`. If the task is
-   short, `batching.BatchPlan` chooses other tasks to follow it in the same slot. `next_batches` may assign such a batch
-   before the slot is free. With `batch_size=`, `joint_batches` chooses the tasks that share a call.
+   short, others follow it in the same slot as a batch. With `batch_size=`, `joint_batches` chooses the tasks that share a call.
 3. The worker's `Report` reaches `Plane._report` through the log. `Tables.complete_all` handles ordinary
    completions in bulk, and `task_life.finish_attempt` handles all other outcomes.
 4. `task_life.settle` gives the task its final state, and `task_life.propagate` updates its dependents:
@@ -30,23 +29,7 @@ The path of a task:
    `Plane._mark_dead`. The task is queued again, at once or after its backoff, or it fails. `halving` divides a
    shared call that has failed.
 
-The words of the queue:
-
-* A *ticket* is a task's claim to be served. It has the time at which the task entered the queue, and a sequence number.
-* The *score* decides which task goes first. A task enters with 250, 500, 750 or 1000 points for low, medium, high or urgent
-  priority, less 50 for each retry. It then *ages*: it gains 10 points per second.
-* The *rank* breaks ties between equal scores. It is the length of the longest chain of work that begins with the task.
-* A run may have a *run order*, in which its own ready tasks start so that few results are in memory at a time. A task's
-  number in it is its *ordinal*, and the lowest goes first. The ordinal 0 means that the task has none.
-* A *demand* is what a task needs in order to start: a kind of worker, resources, locks and limits. A *demand class* stands
-  for all demands that differ only in their lock keys and their amounts of resources.
-* A *tier* is a priority and a number of retries. A *lane* holds the tickets with one demand and tier, and its first task is
-  its *head*.
-* A *turn* is the service of one task of a priority. Priorities take turns so that none starves.
-
-Read the queue's modules in this sequence: `lanes`, `heads`, `ready_queue`, `turns`, `assigning`. Three more make it fast:
-`queue_index` and `listings` search many lanes, and `contenders` leaves out the tasks that cannot fit.
-
+The package `queue` decides which ready task starts next, and defines the words *ticket*, *score*, *demand* and *lane*.
 The package `limits` holds back tasks for locks, `max_running=`, `rate_limit=` and a service's `Retry-After`.
 
 Other modules: `rules` (the scheduler's constants), `ranges` (the records of a map's items as columns),

@@ -14,9 +14,9 @@ from itertools import chain
 from typing import Final
 
 from agentflow.core.control.added_tasks import origin_of
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head
-from agentflow.core.control.lanes import Ticket
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head
+from agentflow.core.control.queue.lanes import Ticket
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId, RunId

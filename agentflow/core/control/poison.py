@@ -7,9 +7,9 @@ identifies the cause. A batch that is lost twice makes many brief suspects, so e
 
 from __future__ import annotations
 
-from agentflow.core.control.demand import demand_of
-from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue.demand import demand_of
+from agentflow.core.control.queue.lanes import Ticket
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Probe, Tables
 from agentflow.ids import NodeId, TaskId

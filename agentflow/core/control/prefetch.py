@@ -1,7 +1,7 @@
 """The assignment rule of disk format 1: a worker with short tasks got `RegisterWorker.ahead` extra ones.
 
 Nothing here may change. Assignments are not in the log, so an old log must be replayed with the rule
-under which it was written. Current workers register without `ahead` and use `batching`.
+under which it was written. Current workers register without `ahead` and use `queue.batching`.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The plane never batches a task that a worker has reported as `LOST`, so that one which kills its process fails alone. But most
 processes die for other reasons, and thousands of brief calls would then take a round trip each. So the worker reports the
 first loss of a batched task as a postponement by no time, which uses no retry. `AttemptRow.state` shows the attempt as lost.
-If the worker itself dies, the plane counts that death and forms the smaller batches; see `control.batching`.
+If the worker itself dies, the plane counts that death and forms the smaller batches; see `control.queue.batching`.
 
 This is decided outside the plane, so every release with the same disk format replays such a log to the same tables.
 

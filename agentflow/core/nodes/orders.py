@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from agentflow.core.control.added_tasks import origin_of
-from agentflow.core.control.batching import expected_secs
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.batching import expected_secs
 from agentflow.core.control.retention import is_consumable
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Start

@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from agentflow.core.control.assigning import is_unblocked
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.lanes import Lane
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ready_queue import capacities_when_idle
+from agentflow.core.control.queue.assigning import is_unblocked
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.lanes import Lane
+from agentflow.core.control.queue.ready_queue import capacities_when_idle
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.ids import AttemptId, NodeId
 

@@ -11,9 +11,9 @@ import msgspec
 from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
-from agentflow.core.control.demand import demand_of
 from agentflow.core.control.joint_batches import pending_row
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.observe.explaining.failed_attempts import failed_attempts
 from agentflow.observe.explaining.findings import Finding, some, with_full_stop

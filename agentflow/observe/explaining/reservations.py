@@ -5,13 +5,13 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head, score_key
-from agentflow.core.control.lanes import Ticket
 from agentflow.core.control.limits.lapses import Asset
 from agentflow.core.control.limits.reservations import reservations_against
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head, score_key
+from agentflow.core.control.queue.lanes import Ticket
 from agentflow.observe.explaining.findings import Finding
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 

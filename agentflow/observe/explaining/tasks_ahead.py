@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
-from agentflow.core.control.assigning import is_unblocked
-from agentflow.core.control.heads import Head, first_by_priority, score_key
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.assigning import is_unblocked
+from agentflow.core.control.queue.heads import Head, first_by_priority, score_key
 from agentflow.core.control.runs import RunState
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 

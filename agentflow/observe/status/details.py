@@ -12,7 +12,7 @@ from agentflow._util.text import short_repr
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Account
 from agentflow.core.agents.messages import AgentMessage
-from agentflow.core.control.heads import first_by_priority
+from agentflow.core.control.queue.heads import first_by_priority
 from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times

@@ -29,8 +29,8 @@ def cluster(request, monkeypatch):
     """A cluster with one process, whose batches are due for a successor on a machine of any speed."""
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 1)
     monkeypatch.setattr("agentflow.execution.placement.placer.core_count", lambda: 1)
-    monkeypatch.setattr("agentflow.core.control.next_batches.AHEAD_SECS", 1000)
-    monkeypatch.setattr("agentflow.core.control.next_batches.MIN_CPU_SHARE", 1e-9)
+    monkeypatch.setattr("agentflow.core.control.queue.next_batches.AHEAD_SECS", 1000)
+    monkeypatch.setattr("agentflow.core.control.queue.next_batches.MIN_CPU_SHARE", 1e-9)
     monkeypatch.setattr(worker_runner, "FOLLOW_SECS", 1000)
     rules_for = function_placement.Placements.rules_for
     fixed_size = {"max_tasks": 40, "target_secs": 1000.0, "minimum_secs": 1000.0}
@@ -142,7 +142,7 @@ def test_one_slot_makes_one_call_at_a_time_although_other_processes_are_free(mon
     follows, add = [], pool.ProcessPool.add
     monkeypatch.setattr(pool.ProcessPool, "add", lambda *args: follows.append(args[2].follows) or add(*args))
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
-    monkeypatch.setattr("agentflow.core.control.next_batches.MIN_CPU_SHARE", 1e-9)
+    monkeypatch.setattr("agentflow.core.control.queue.next_batches.MIN_CPU_SHARE", 1e-9)
     with af.Cluster(1, workers=1, max_tasks=1) as cluster:
         spans = sorted(cluster.map(span, range(10_000), executor="processes").result(timeout=SOON))
     assert any(follows)

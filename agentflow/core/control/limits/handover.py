@@ -15,9 +15,9 @@ from typing import TypeAlias
 
 import msgspec
 
-from agentflow.core.control.demand import Demand
 from agentflow.core.control.limits import sharing
 from agentflow.core.control.placement import WorkerState, least_loaded
+from agentflow.core.control.queue.demand import Demand
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import READY, Tables
 from agentflow.ids import AttemptId, RunId

@@ -25,7 +25,7 @@ import msgspec
 
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import TaskOptions
-from agentflow.core.control.lanes import Ticket
+from agentflow.core.control.queue.lanes import Ticket
 from agentflow.ids import NodeId, RunId
 
 

@@ -13,9 +13,9 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head, score_key
 from agentflow.core.control.limits.lapses import Asset, Lapse, delay_for
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head, score_key
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 

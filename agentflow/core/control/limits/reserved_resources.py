@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from agentflow.core.control.attempts import Live
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head
 from agentflow.core.control.limits.lapses import Asset, Lapse, delay_for
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head
 from agentflow.core.control.tables import Tables
 from agentflow.ids import NodeId
 

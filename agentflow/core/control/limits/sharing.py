@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator
 
 from agentflow.core.control.commands import Share
-from agentflow.core.control.demand import Demand
 from agentflow.core.control.placement import SharedSlot, WorkerState
+from agentflow.core.control.queue.demand import Demand
 from agentflow.core.control.runs import RunState, change_options
 from agentflow.ids import AttemptId
 

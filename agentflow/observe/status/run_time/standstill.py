@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from agentflow.backends.backend import BackendView
 from agentflow.backends.waiting import Cause, Reason
-from agentflow.core.control.demand import demand_of
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.runs import SETTLED, RunState
 from agentflow.ids import AttemptId, RunId
 from agentflow.observe.diagnosis import snapshot_of

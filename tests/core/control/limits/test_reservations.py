@@ -8,7 +8,7 @@ import pytest
 from plane_load import HIGH, HOUR, LOW, MEDIUM, URGENT, Load, starts
 
 from agentflow.core.control.commands import Batch, CancelRun, Cap, Rate, RegisterWorker, TaskOptions, Waits
-from agentflow.core.control.demand import demand_of
+from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.rules import RULES
 
 LAPSE = 25.0

@@ -7,11 +7,11 @@ import msgspec
 import pytest
 from plane_load import Load
 
-from agentflow.core.control import listings
 from agentflow.core.control.commands import RegisterWorker, TaskOptions
 from agentflow.core.control.limits.gate import Gate
-from agentflow.core.control.listings import Listing, Listings
-from agentflow.core.control.queue_index import QueueIndex
+from agentflow.core.control.queue import listings
+from agentflow.core.control.queue.listings import Listing, Listings
+from agentflow.core.control.queue.queue_index import QueueIndex
 from agentflow.core.control.rules import RULES
 
 

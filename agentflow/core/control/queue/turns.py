@@ -36,8 +36,8 @@ from copy import copy
 import msgspec
 
 from agentflow.core.control.attempts import Live, LiveAttempts
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head, ScoreKey, first_by_priority, score_key
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head, ScoreKey, first_by_priority, score_key
 from agentflow.core.policy import AGEING_PER_SECOND
 from agentflow.ids import AttemptId
 

@@ -56,14 +56,14 @@ from typing import Final, TypeAlias
 import msgspec
 
 from agentflow.core.control.commands import Cap, Joint, Rate, TaskOptions
-from agentflow.core.control.demand import Demand, class_of, demand_of
-from agentflow.core.control.heads import Head, score_key
-from agentflow.core.control.lanes import READY, Lane, Ticket, Tier
 from agentflow.core.control.limits.lapses import Asset
 from agentflow.core.control.limits.pauses import Pauses
-from agentflow.core.control.listings import Amounts, Listing
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.queue_index import QueueIndex
+from agentflow.core.control.queue.demand import Demand, class_of, demand_of
+from agentflow.core.control.queue.heads import Head, score_key
+from agentflow.core.control.queue.lanes import READY, Lane, Ticket, Tier
+from agentflow.core.control.queue.listings import Amounts, Listing
+from agentflow.core.control.queue.queue_index import QueueIndex
 from agentflow.core.control.runs import RunState
 from agentflow.core.policy import AGEING_PER_SECOND, BASE_SCORE, entry_score
 

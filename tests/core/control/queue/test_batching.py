@@ -2,8 +2,8 @@
 
 import pytest
 
-from agentflow.core.control.batching import LARGE_BYTES
 from agentflow.core.control.commands import Completion, Report, Settlement, SubmitRun, TaskOptions, WorkerLost
+from agentflow.core.control.queue.batching import LARGE_BYTES
 from agentflow.core.control.rules import RULES, Rules
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import save

@@ -13,13 +13,13 @@ from functools import partial
 from typing import NamedTuple
 
 from agentflow.core.control import joint_batches, poison
-from agentflow.core.control.batching import BatchPlan, cost_of
-from agentflow.core.control.contenders import Contenders
-from agentflow.core.control.demand import ANY_LOCKS, Demand
-from agentflow.core.control.heads import Head
 from agentflow.core.control.limits import handover, reservations
-from agentflow.core.control.next_batches import batch_to_follow
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue.batching import BatchPlan, cost_of
+from agentflow.core.control.queue.contenders import Contenders
+from agentflow.core.control.queue.demand import ANY_LOCKS, Demand
+from agentflow.core.control.queue.heads import Head
+from agentflow.core.control.queue.next_batches import batch_to_follow
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 

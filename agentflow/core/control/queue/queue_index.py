@@ -31,7 +31,7 @@ from collections.abc import Callable, Container, Hashable, Iterator, Sequence
 from heapq import merge
 from typing import Any, Generic, TypeAlias
 
-from agentflow.core.control.listings import SORT_KEY, UNLIMITED, Amounts, Item, Listing, Listings
+from agentflow.core.control.queue.listings import SORT_KEY, UNLIMITED, Amounts, Item, Listing, Listings
 
 Part: TypeAlias = str | None
 """The key of a lock that all items in a part need, or None for the part with all other items."""

@@ -16,9 +16,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.heads import Head, score_key
-from agentflow.core.control.lanes import Tier
 from agentflow.core.control.limits import sharing
 from agentflow.core.control.limits.reservations import (
     Reservation,
@@ -27,9 +24,12 @@ from agentflow.core.control.limits.reservations import (
     schedule_lapses,
 )
 from agentflow.core.control.limits.reserved_resources import ReservedResources
-from agentflow.core.control.listings import Amounts
 from agentflow.core.control.placement import WorkerState, least_loaded
-from agentflow.core.control.ready_queue import Capacities, capacities_when_idle
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.heads import Head, score_key
+from agentflow.core.control.queue.lanes import Tier
+from agentflow.core.control.queue.listings import Amounts
+from agentflow.core.control.queue.ready_queue import Capacities, capacities_when_idle
 from agentflow.core.control.runs import RunState
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId

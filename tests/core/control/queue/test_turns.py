@@ -15,8 +15,8 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskOptions,
 )
+from agentflow.core.control.queue.turns import Turns
 from agentflow.core.control.rules import RULES
-from agentflow.core.control.turns import Turns
 from agentflow.core.nodes.recalls import Recalls
 
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from agentflow.core.control.batching import cost_of, expected_secs
-from agentflow.core.control.heads import Head
 from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.queue.batching import cost_of, expected_secs
+from agentflow.core.control.queue.heads import Head
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 

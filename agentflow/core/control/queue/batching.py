@@ -27,7 +27,7 @@ from itertools import chain
 from typing import Final
 
 from agentflow.core.control.commands import CALLS, Totals
-from agentflow.core.control.lanes import POOLED, Lane, Ticket
+from agentflow.core.control.queue.lanes import POOLED, Lane, Ticket
 from agentflow.core.control.retention import is_consumable
 from agentflow.core.control.rules import RULES, Rules
 from agentflow.core.control.runs import Cost, RunState, StateCode

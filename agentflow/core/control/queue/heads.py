@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple, TypeAlias
 
-from agentflow.core.control.demand import Demand
-from agentflow.core.control.lanes import Lane, Ticket
 from agentflow.core.control.limits.lapses import Asset
+from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.lanes import Lane, Ticket
 from agentflow.core.policy import AGEING_PER_SECOND
 
 ScoreKey: TypeAlias = tuple[float, float, int]
