@@ -168,7 +168,7 @@ def test_what_is_named_is_there(name, text):
 @pytest.mark.parametrize(
     "path",
     # A source distribution has no .github.
-    [*PAGES, *NOTEBOOKS, *ROOT.glob(".github/*.md")],
+    [*PAGES, *NOTEBOOKS, *ROOT.glob(".github/*.md"), *ROOT.glob("tests/benchmarks/*.md")],
     ids=lambda path: path.relative_to(ROOT).as_posix(),
 )
 def test_links_lead_to_files_and_headings(path):

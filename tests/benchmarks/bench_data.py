@@ -9,7 +9,7 @@ above the idle level, summed over an engine's processes and measured in a separa
 compared with the other engine's, and those of TPC-H with DuckDB's. On free-threaded Python the calls run
 on threads.
 
-`--write` updates the tables on the manual's page of figures.
+`--write` updates the tables on the pages of figures.
 """
 
 from __future__ import annotations

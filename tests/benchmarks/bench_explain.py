@@ -153,7 +153,7 @@ def main():
     """Print each explanation and both times. Fail if a cause is wrong or its advice does not help."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--only", type=lambda text: text.split(","))
-    parser.add_argument("--write", action="store_true", help="put the times into the manual")
+    parser.add_argument("--write", action="store_true", help="put the times into README.md")
     given, rows, wrong = parser.parse_args(), [], []
     for job in PLANTED:
         if given.only and job.__name__ not in given.only:

@@ -5,7 +5,7 @@
 It needs Linux and the `bench` extra. `feeding_jobs` describes the jobs. Each measurement has a fresh interpreter, the sides
 alternate, and a ratio is the median of the rounds' ratios.
 
-`--write` updates the tables on the manual's page of figures. `--against` compares this checkout with an older commit
+`--write` updates the tables in README.md. `--against` compares this checkout with an older commit
 instead, and fails if a job has become more than a fifth slower.
 """
 

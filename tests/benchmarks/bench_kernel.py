@@ -2,7 +2,7 @@
 
     python tests/benchmarks/bench_kernel.py [--only pool,networkx,own] [--rounds 5] [--write]
 
-`--write` updates the rows on the manual's page of figures. Tools that are not installed are skipped and
+`--write` updates the rows in README.md. Tools that are not installed are skipped and
 listed (`pip install pysyncobj==0.3.17`). Masters keep their logs in memory, and a majority acknowledges
 every entry.
 
@@ -200,7 +200,7 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=float, default=2.0, help="how long to measure each commit rate")
-    parser.add_argument("--write", action="store_true", help="write the results to the manual")
+    parser.add_argument("--write", action="store_true", help="write the results to README.md")
     given = parser.parse_args()
     words = given.only.lower().split(",")
     rows: list[Row] = []

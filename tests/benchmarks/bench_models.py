@@ -9,7 +9,7 @@ a new cluster. The sides alternate, and a multiple is the median of the rounds' 
 Then a trivial function returns 384 floats for each of `--rows`, in a new process for each run. Memory is the resident peak,
 above the level after a map of one batch.
 
-`--write` updates the tables on the manual's page of figures.
+`--write` updates the tables on the pages of figures.
 """
 
 from __future__ import annotations

@@ -128,7 +128,7 @@ def main() -> None:
     parser.add_argument("--folder", help="a folder on the disk to measure; by default the temporary folder")
     parser.add_argument("--kind", choices=["kernel", "processes"], default="processes")
     parser.add_argument("--json", type=Path)
-    parser.add_argument("--write", action="store_true", help="write the results to the manual")
+    parser.add_argument("--write", action="store_true", help="write the results to the pages of figures")
     given = parser.parse_args()
     # Workers and engines import the benchmark's functions.
     here = Path(__file__).parent

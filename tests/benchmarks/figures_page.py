@@ -1,6 +1,6 @@
-"""Writes the results of benchmarks into the tables on the manual's page of figures.
+"""Writes the results of benchmarks into their tables, on the manual's page of figures and in this folder's README.
 
-Only the table under one heading changes, and only in the rows that were measured.
+Only the rows that were measured change. If both pages have a table, each keeps its own rows, and a new row goes to the README.
 """
 
 from __future__ import annotations
@@ -9,10 +9,11 @@ from pathlib import Path
 
 from paired_rounds import Row, shown
 
-PAGE = Path(__file__).resolve().parents[2] / "notebooks" / "guide" / "reference" / "figures.md"
+FOLDER = Path(__file__).resolve().parent
+PAGES = (FOLDER.parents[1] / "notebooks" / "guide" / "reference" / "figures.md", FOLDER / "README.md")
 
 
-def write_table(heading: str, rows: list[Row], page: Path = PAGE) -> None:
+def write_table(heading: str, rows: list[Row]) -> None:
     """Put the rows into the table under a heading; what several peers do is one line."""
     beside: dict[str, tuple[float, list[str]]] = {}
     for row in rows:
@@ -22,21 +23,25 @@ def write_table(heading: str, rows: list[Row], page: Path = PAGE) -> None:
     found = {
         what: f"| {what} | {shown(ours)} | {', '.join(peers)} |" for what, (ours, peers) in beside.items()
     }
-    _put_rows(f"## {heading}", found, page)
+    _put_rows(f"## {heading}", found)
 
 
-def write_rows(header: str, rows: list[list[str]], page: Path = PAGE) -> None:
+def write_rows(header: str, rows: list[list[str]]) -> None:
     """Put rows of cells into the table that has this header line; a row's first cell names it."""
-    _put_rows(header, {row[0]: f"| {' | '.join(row)} |" for row in rows}, page)
+    _put_rows(header, {row[0]: f"| {' | '.join(row)} |" for row in rows})
 
 
-def _put_rows(mark: str, found: dict[str, str], page: Path) -> None:
-    """Add or replace lines of the first table from the line `mark` on."""
-    lines = page.read_text("utf-8").splitlines()
-    after = lines.index(mark)
-    first = next(at for at in range(after, len(lines)) if lines[at].startswith("|"))
-    last = next((at for at in range(first, len(lines)) if not lines[at].startswith("|")), len(lines))
-    head, old = lines[first : first + 2], {line.split(" | ")[0][2:]: line for line in lines[first + 2 : last]}
-    page.write_text(
-        "\n".join([*lines[:first], *head, *(old | found).values(), *lines[last:]]) + "\n", "utf-8"
-    )
+def _put_rows(mark: str, found: dict[str, str]) -> None:
+    """Add or replace lines of the first table from the line `mark` on, on each page that has this line."""
+    pages = [page for page in PAGES if mark in page.read_text("utf-8").splitlines()]
+    if not pages:
+        raise ValueError(f"no page of figures has the line {mark!r}; add the table to one of {PAGES}")
+    unwritten = dict(found)
+    for page in pages:
+        lines = page.read_text("utf-8").splitlines()
+        first = next(at for at in range(lines.index(mark), len(lines)) if lines[at].startswith("|"))
+        end = next((at for at in range(first, len(lines)) if not lines[at].startswith("|")), len(lines))
+        rows = [unwritten.pop(line.split(" | ")[0][2:], line) for line in lines[first + 2 : end]]
+        if page == pages[-1]:
+            rows += unwritten.values()
+        page.write_text("\n".join([*lines[: first + 2], *rows, *lines[end:]]) + "\n", "utf-8")
