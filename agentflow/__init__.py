@@ -14,7 +14,7 @@ import lazy_loader as _lazy_loader
 
 from agentflow._compat import MovedModules as _MovedModules
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 _sys.meta_path.insert(0, _MovedModules())
 
