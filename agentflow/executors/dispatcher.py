@@ -29,7 +29,10 @@ MAX_LOSSES: Final = 3
 """The number of times that an engine may lose a call before the call fails."""
 
 SUSPECT_DEATHS: Final = 3
-"""The number of workers that may die while a call runs there before it has to run alone."""
+"""The number of workers that may die while a call runs there before it has to run alone.
+
+With Dask's defaults, a call that crashes costs five restarts of a worker, or ten if it is in a batch.
+"""
 
 BYSTANDER_DEATHS: Final = 24
 """About so many may die without a call being blamed, before it fails even so. The arrival of its inputs may kill them."""

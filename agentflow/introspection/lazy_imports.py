@@ -28,7 +28,10 @@ def resolve_lazy_imports(fn: types.FunctionType) -> None:
 
 
 def resolved(namespace: dict[str, Any], name: str) -> Any:
-    """Return a variable after its lazy import. If that fails the placeholder stays, since the code may never use it."""
+    """Return a variable after its lazy import. If that fails the placeholder stays, since the code may never use it.
+
+    A function that names the placeholder is not cached, and finds the name undefined in another process.
+    """
     if type(namespace.get(name)) is LAZY_IMPORT:
         with contextlib.suppress(Exception):
             namespace[name] = namespace[name].resolve()

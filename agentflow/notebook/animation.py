@@ -65,7 +65,7 @@ class _Cell:
     def __init__(self, publisher: Any) -> None:
         self.publisher = publisher
         self.is_animation = False
-        self._has_hook = hasattr(publisher, "register_hook")
+        self._has_hook = hasattr(publisher, "register_hook")  # from ipykernel 6.25 on
         self._frames: dict[str, Callable[[], None]] = {}
         """For each frame that is still shown, by its display id, the function that adds its PNG."""
         self._own_ids: set[str] = set()

@@ -129,7 +129,10 @@ def _store(run: RunProgress, tables: dict[Key, CallTable], flow: Workflow) -> No
 
 
 def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
-    """Return the keys of the revised workflow. Without one, no further result is cached."""
+    """Return the keys of the revised workflow. Without one, no further result is cached.
+
+    That is so for an unfinished run, and for a workflow that a task returned. The next submission stores their results.
+    """
     if (keys := old.cache) is None:
         return None
     if flow is None:

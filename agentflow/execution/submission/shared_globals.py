@@ -3,6 +3,15 @@
 There are three ways: the program assigns a variable or a key that waiting calls will read, concurrent calls change one model
 or one dict of settings, or they draw from a generator that the program has seeded. The code names the suspects at
 submission. On threads, a warning follows only when one of them has changed.
+
+A warning on a correct program is a fault, so these cases get none:
+
+- Assignments: other changes in place, variables of closures, attributes of modules, containers that the calls fill, variables
+  that any function assigns with `global`, and a `submit` outside a loop.
+- Dicts: nested ones, those that calls change under a lock, and what `settings_dicts` does not take for a setting.
+- Estimators: those without `set_params`, and those inside other objects.
+- Draws: most of those inside libraries, those from a shared `Random` or `RandomState`, and those after a `random.seed` in a
+  helper function.
 """
 
 from __future__ import annotations

@@ -7,6 +7,9 @@ compiler does not know which names are imported modules, and sees other line bre
 So the file is compiled in both ways, and a function that has exactly the code of IPython's way counts as having that of an
 import.
 
+After a method was added or an annotation changed, the patched module does differ from a new import. It then has other
+keys until `importlib.reload`.
+
 Invariant: other code stands for a function's own only if both were compiled from the same definition. If the file has been
 edited again, or IPython compiles in some other way, the function keeps its own code, and at worst is computed again.
 """

@@ -1,4 +1,9 @@
-"""Finds the globals that a string may name when a library evaluates it, as in `table.query("price > @limit")`."""
+"""Finds the globals that a string may name when a library evaluates it, as in `table.query("price > @limit")`.
+
+Formulas have limits that only cause a recomputation. A model of statsmodels that was built from one cannot be compared, and
+cannot be unpickled if its formula names a global. A fitted model stores each statistic when it is first read, which changes
+the key of a task that uses it as a global.
+"""
 
 from __future__ import annotations
 

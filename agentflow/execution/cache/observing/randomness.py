@@ -171,6 +171,7 @@ def overwrites_entropy(frame: types.FrameType) -> bool:
     if module_of(frame).startswith(NUMPY):
         return True
     if module_of(frame).startswith("scipy.sparse.linalg.") and frame.f_locals.get("v0") is not None:
+        # `eigsh` then uses its generator only to restart on a degenerate matrix.
         return True  # ARPACK has its starting vector, which is how scikit-learn passes `random_state` on
     loads = loads_of_call(frame.f_code, frame.f_lasti)
     if not loads or {"RandomState", "jumped"}.isdisjoint(map(str, loads)):
