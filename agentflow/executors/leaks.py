@@ -17,6 +17,8 @@ from agentflow._util.system import cgroups
 from agentflow._util.system.garbage import private_bytes
 
 LEAK_BYTES: Final = 300_000_000
+"""A process may grow by this much, or by a quarter if that is more: from 2 GB after its first call to 2.5 GB."""
+
 CHECK_SECS: Final = 0.05
 
 MEMORY_SHARE: Final = 0.25

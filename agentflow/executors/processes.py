@@ -4,6 +4,7 @@ Each slot has its own process, so a crash or a timeout never affects a call in a
 
 No process starts before a call needs it. A child inherits more than could be compared or sent later, such as resource limits,
 open files and the variables that Python reads at its start, and a program may set those after it has created its cluster.
+On Linux, `os.nice` and `os.sched_setaffinity` do not affect existing threads, so they must come before the cluster.
 
 A call may wait `Behind` another one. It is then packed and sent while the other runs, and inherits that one's process.
 """

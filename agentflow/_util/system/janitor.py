@@ -5,6 +5,10 @@ killed by their mark, never by their id or group, which may have been reused. On
 soft limit `RLIMIT_LOCKS`, which the kernel has ignored since 2.4.25: it survives `fork`, `exec`,
 `setsid`, an empty environment and the death of the parent. Elsewhere it is an environment variable.
 
+So a program survives if it belongs to another user, or if a daemon has started it on request. Outside Linux,
+so does one whose environment lacks the variable. On macOS, that includes a forked child that runs no new
+program, and a protected system program, whose environment is hidden.
+
 The janitor is a separate process that runs while anything is registered. It reads registrations from a
 pipe, which closes however the program ends, and then kills and deletes what is still registered. A worker
 cannot do that itself while its task holds the GIL.

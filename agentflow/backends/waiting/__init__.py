@@ -6,6 +6,10 @@ READY, and are the queue, whether or not the masters have assigned them. A task 
 Nothing is recorded for the account. It is computed on reading from the masters' tables, so it costs a task nothing, survives
 a change of leader, and lasts as long as the run.
 
+The history of an unfinished call is provisional: a worker reports a call's start time only after its end, and reports short
+calls in batches. While a worker cannot reach a leader, its tasks count as running, even those that it has finished or never
+received.
+
 - `causes` decides why tasks wait at one instant, past or present.
 - `present` counts the tasks that wait now.
 - `passages` reads when each attempt became ready, was assigned, started and ended.

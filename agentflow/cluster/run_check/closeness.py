@@ -1,7 +1,8 @@
 """Decides whether floating-point numbers differ only by rounding, as sums do that are taken in another order.
 
 A number is the same as another if they differ in the last quarter of their digits. Where rounding is a possible
-explanation but not a certain one, as for two numbers near zero, the answer is `UNCLEAR`.
+explanation but not a certain one, as for two numbers near zero, the answer is `UNCLEAR`. So doubles are the same up to a
+relative difference of 2e-12, and unclear up to 1e-6. For singles, these limits are 6e-6 and 3e-4.
 
 `tolist()` and pandas widen singles to doubles, which then have only the digits of a single. But so have doubles that are
 exact, such as counts and powers of two. So doubles count as singles only beside one that fills most of a single's digits,

@@ -20,7 +20,10 @@ they have timed some.
 """
 
 MAX_ROUND_TRIP_SECS: Final = 3.0 / ROUND_TRIPS
-"""A submission counts as at most this long. Pickling large items takes time too, and must not enlarge the window much."""
+"""A submission counts as at most this long. Pickling large items takes time too, and must not enlarge the window much.
+
+A slot thus gets at most three seconds of work ahead.
+"""
 
 AVERAGED: Final = 32
 """The time that a call takes of a slot is a moving average over about this many calls."""

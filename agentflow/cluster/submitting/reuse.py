@@ -2,6 +2,10 @@
 
 A value is reused only if its task would certainly compute it again. In doubt, the task runs. If a freed value has to be
 computed again, nothing that was derived from it is reused.
+
+So some unchanged tasks run again. An object that fills a cache when it is used has changed since the earlier submission,
+which causes one recomputation. The items of a dynamic map are looked up by the workers, so each has an attempt, and those
+that hold instances of the user's classes are recomputed.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ def _set_items(run: RunState, gather: int, items: Sequence[int]) -> None:
 def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> list[int]:
     """Expand the maps over an unfinished map, so that item i waits only for item i. Return the ready items.
 
-    This is used when results are large: waiting for the whole list would keep all of them in memory at once.
+    This is used once a result has `Rules.large_bytes`: waiting for the whole list would keep all in memory at once.
     Size must not decide which items run, so it is also used just before the failure of an item reaches its dependents.
     """
     sources = run.dependencies[gather][1:]
@@ -231,7 +231,8 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
         The added tasks that are ready, and an error message or "".
     """
     stem, base = run.ids[task], len(run.ids)
-    if task in run.former_grafts:  # the retired tasks keep their ids
+    # The retired tasks keep their ids, so the new ones get ids such as "plan#3/load".
+    if task in run.former_grafts:
         stem = f"{stem}#{run.tries[task]}"
     ids = [f"{stem}/{each}" for each in grown.ids]
     clash = set(ids).intersection(run.ids)

@@ -91,7 +91,10 @@ After: TypeAlias = Handle | TaskId | Iterable[Handle | TaskId]
 T = TypeVar("T")
 
 TaskFunction: TypeAlias = "Callable[..., Coroutine[Any, Any, T] | Workflow | T]"
-"""A function whose task has a result of type `T`. A coroutine is awaited, and a workflow replaces the task."""
+"""A function whose task has a result of type `T`. A coroutine is awaited, and a workflow replaces the task.
+
+For an `async def` function, mypy infers `Any` as `T`.
+"""
 
 _FIXED = ATOMS | {TaskHandle, MapHandle}
 """Argument types that cannot gain handles later."""

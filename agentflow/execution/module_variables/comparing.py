@@ -55,7 +55,10 @@ SMALL_BYTES: Final = 1 << 18
 """Up to this weight, a fingerprint takes a few milliseconds at most."""
 
 COMPARED_BYTES: Final = 1 << 25
-"""Up to this weight, it takes some tenths of a second. That is 32 MiB of built-in data, or 256 MiB of arrays."""
+"""Up to this weight, it takes some tenths of a second. That is 32 MiB of built-in data, or 256 MiB of arrays.
+
+It is also about 130,000 instances of classes. A larger value has only its `outline`, so most edits inside it are missed.
+"""
 
 TOO_LARGE: Final = "it is too large"
 

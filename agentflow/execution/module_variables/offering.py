@@ -45,7 +45,10 @@ from agentflow.introspection.reach import ABSENT, SCALARS
 from agentflow.objects.temporary_values import TemporaryValue
 
 TRUSTED_AFTER: Final = 3
-"""A large value that was equal in this many comparisons, and never changed, is not compared for each of a series of runs."""
+"""A large value that was equal in this many comparisons, and never changed, is not compared for each of a series of runs.
+
+Its first edit in a loop of `submit` or in a stream may therefore reach the calls late. Assigning a new value avoids that.
+"""
 
 TIME_SHARE: Final = 0.05
 """The share of the time that its comparisons then take."""

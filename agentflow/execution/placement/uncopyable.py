@@ -3,7 +3,8 @@
 An object that cannot be pickled, such as a lock, raises an error by itself. These would fail later, or silently:
 
 - It belongs to this process. The copy of a matplotlib figure draws a picture that nobody sees, and the copy of an
-  object with `__del__` may release a resource that the original still uses.
+  object with `__del__` may release a resource that the original still uses. Agents, futures, the tasks of Dask, the
+  objects of asyncio, memory maps and tensors on a GPU belong here too.
 - It is code that depends on this process, such as `duckdb.sql`, which uses the process's default connection.
 - Its pickle is incomplete. `requests.Session` pickles a fixed list of attributes, and drops those of a subclass.
 

@@ -6,6 +6,8 @@ until a task has taken it. So no reservation causes a deadlock, whatever the run
 Law: a task that has the reservation starts within four of its longest holder's durations plus a minute. A fixed delay would
 let longer holders pass it for ever. So the delay is `Rules.lapse_secs`, or as long as the task had waited when the oldest
 holder started. Once that exceeds the holders' durations, they all end before the reservation lapses.
+If they take at most 10 s each, the task starts within a minute. A rate limit may add one of its periods, or several behind
+long holders.
 
 The reservation is renewed `lapse_secs` after a task has taken the asset. Otherwise a backlog of brief tasks would get only one
 start per lapse.

@@ -4,7 +4,8 @@ Otherwise other tasks could take each of them in turn for ever. A task reserves 
 what it needs. Those may run for hours, or wait for a task that the reservation holds back; `lapses` bounds the harm.
 
 A task whose rate limit is used up, or whose function is paused, reserves nothing, since that may last for hours too. When a
-permit becomes free, the task reserves that until its locks are free.
+permit becomes free, the task reserves that until its locks are free. Nor does a task reserve while another program
+holds what it lacks, or an earlier task of its own priority; see `_is_next_in_line`.
 """
 
 from __future__ import annotations
@@ -99,6 +100,11 @@ def _in_order(waiters: Iterable[Head]) -> list[Head]:
 
 
 def _goes_first(tables: Tables, waiter: Head, head: Head) -> bool:
+    """Return whether the reservations of `waiter` hold back the task `head`.
+
+    They hold back a lower priority at once, a later task of the same priority after `Rules.reserve_after_secs`, and a higher
+    priority once `waiter` is due its turn.
+    """
     rules = waiter.ticket.run.rules
     if not rules.takes_turns:
         return False

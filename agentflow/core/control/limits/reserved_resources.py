@@ -2,6 +2,9 @@
 
 Otherwise small tasks would take each resource as it becomes free, and a large task would starve. These reservations
 lapse like those of locks; see `lapses`.
+
+A pass leaves out the tasks that their `max_running=` keeps waiting, so those reserve nothing meanwhile. A task with both
+resources and that option may therefore be passed again and again.
 """
 
 from __future__ import annotations

@@ -44,7 +44,10 @@ class Standstill(NamedTuple):
 
 
 def allows_estimate(backend: BackendView, run_id: RunId, standstill: Standstill | None) -> bool:
-    """Return whether a run's pace so far predicts its end. Call it inside `BackendView.read`."""
+    """Return whether a run's pace so far predicts its end. Call it inside `BackendView.read`.
+
+    It does not while something stops the run, such as a missing leader or a held lock, or if a remaining task has no worker.
+    """
     # The pauses of a rate limit are a part of that pace.
     if standstill is not None and standstill.reason is not Reason.RATE_LIMIT:
         return False
