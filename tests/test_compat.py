@@ -8,6 +8,7 @@ import pytest
 
 import agentflow as af
 from agentflow._compat import MOVED
+from agentflow.core.values.snapshots import StateSaver
 from agentflow.execution.cache.fingerprints.code_origin import installed_name
 
 
@@ -28,6 +29,10 @@ def test_a_module_of_a_moved_package_is_not_loaded_twice():
 
 def test_a_pickle_finds_a_class_by_its_old_module():
     assert pickle.loads(b"cagentflow.cluster.work.files\nFile\n.") is af.File
+
+
+def test_a_renamed_class_is_found_by_the_name_that_release_0_5_exported():
+    assert pickle.loads(b"cagentflow.core.snapshots\nSnapshots\n.") is StateSaver
 
 
 def test_the_stored_names_of_release_0_5_are_the_same_in_pickles_and_in_the_keys_of_the_cache():

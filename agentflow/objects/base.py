@@ -101,7 +101,7 @@ class ObjectStore(Protocol):
     def put_small(
         self, attempts: Sequence[int], values: Sequence[Any], sizes: Sequence[int]
     ) -> Sequence[int] | None:
-        """Store the results of attempts, as `Snapshots.take` returned them, and return their sizes in the store.
+        """Store the results of attempts, as `ResultPickler.take` returned them, and return their sizes in the store.
 
         None means that nothing was stored, and that each needs `put`.
         """

@@ -2,11 +2,11 @@
 
 The *snapshot* of a result preserves it as the call returned it. It is usually a `SmallPickle` if the result has only
 built-in types, and otherwise a copy from `small_results`. A pickle is faster to make, and also serves as the message from a
-worker process and as the stored value. Only a reader loads it. The thread that runs a batch calls `Snapshots.take` for each
-result.
+worker process and as the stored value. Only a reader loads it. The thread that runs a batch calls `ResultPickler.take` for
+each result.
 
 There are exceptions. A single number or string is its own snapshot. Built-in data is copied if it has a NaN, if it has a set
-and stays in this process, or if the latest sample has decided against pickles; see `Snapshots`.
+and stays in this process, or if the latest sample has decided against pickles; see `ResultPickler`.
 
 Pickles have one drawback: each load creates all strings again, whereas copies share theirs. A million records would have a
 million copies of each key. So the *shared* objects stay outside the pickles: the strings that recur in the batch, and the
@@ -111,7 +111,7 @@ def copies_of(snapshots: list[Any]) -> list[Any]:
         return [each.load() if type(each) is SmallPickle else copy(each) for each in snapshots]
 
 
-class Snapshots:
+class ResultPickler:
     """Takes the snapshots of one batch's results. The thread that runs the batch owns it.
 
     Examining every result would be too slow, so only *samples* are examined: results 1, 2, 17, 274, 531 and so on, and any
@@ -131,13 +131,13 @@ class Snapshots:
     The second sample shows that the key recurs:
 
     >>> records = [{"number": n} for n in range(3)]
-    >>> snapshots = Snapshots(is_sent=False)
-    >>> [snapshots.take(record)[0].shared for record in records]
+    >>> pickler = ResultPickler(is_sent=False)
+    >>> [pickler.take(record)[0].shared for record in records]
     [(), ('number',), ('number',)]
 
     A result that is mostly other text is copied:
 
-    >>> snapshot, size = Snapshots(is_sent=False).take(["word " * 100])
+    >>> snapshot, size = ResultPickler(is_sent=False).take(["word " * 100])
     >>> type(snapshot)
     <class 'list'>
     """

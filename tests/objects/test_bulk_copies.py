@@ -16,7 +16,7 @@ import pytest
 
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling.argument_search import ArgumentSearch
-from agentflow.core.values.snapshots import Snapshots
+from agentflow.core.values.snapshots import StateSaver
 from agentflow.core.values.value_copies import CopyMemo
 from agentflow.model_checker.frozen import Freezer
 from agentflow.objects.copying import BULK_BYTES, CopyContext
@@ -113,9 +113,9 @@ def by_memo(value):
 
 
 def by_snapshot(value):
-    snapshots = Snapshots()
-    taken = snapshots.take(value)
-    return lambda: snapshots.restore([value], [taken])[0]
+    saver = StateSaver()
+    taken = saver.take(value)
+    return lambda: saver.restore([value], [taken])[0]
 
 
 def by_freezer(value):

@@ -12,7 +12,7 @@ import pytest
 
 import agentflow as af
 from agentflow.objects import MemoryStore, SharedFiles
-from agentflow.objects.small_pickles import SmallPickle, Snapshots, copies_of
+from agentflow.objects.small_pickles import ResultPickler, SmallPickle, copies_of
 from agentflow.objects.small_results import small_copy
 from agentflow.objects.temporary_values import TemporaryValue
 
@@ -26,7 +26,7 @@ class Text(str):
 
 
 def snapshots_of(values, *, is_sent=False):
-    take = Snapshots(is_sent=is_sent).take
+    take = ResultPickler(is_sent=is_sent).take
     return [take(each)[0] for each in values]
 
 
@@ -83,7 +83,7 @@ def test_nan_still_equals_itself_within_a_list():
 
 @pytest.mark.parametrize("is_shared", sorted({False, SharedFiles.groups_small}))
 def test_every_reader_of_a_store_gets_a_copy_of_its_own(is_shared, tmp_path):
-    store, take = SharedFiles(tmp_path) if is_shared else MemoryStore(), Snapshots(is_sent=False).take
+    store, take = SharedFiles(tmp_path) if is_shared else MemoryStore(), ResultPickler(is_sent=False).take
     store.put_small(range(4), *zip(*[take({"n": [n]}) for n in range(4)], strict=True))
     for _ in range(2):
         for read in (store.get(("value", 3)), store.kept(("value", 3)).lend(), *store.get_small([3, 3])):
@@ -113,7 +113,7 @@ def test_snapshots_and_a_reader_take_no_more_memory_than_with_copies(make):
         finally:
             tracemalloc.stop()
 
-    assert held_bytes(Snapshots(is_sent=False).take) < 1.1 * held_bytes(small_copy)
+    assert held_bytes(ResultPickler(is_sent=False).take) < 1.1 * held_bytes(small_copy)
 
 
 def test_long_pickles_are_spilled_past_the_memory_limit():

@@ -21,7 +21,7 @@ from agentflow._util.text import short_repr
 from agentflow.core.scheduling.handles import MapHandle, TaskHandle
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.values.references import SHORT, is_private
-from agentflow.core.values.snapshots import SmallSnapshot, Snapshots, has_same_items, is_flat
+from agentflow.core.values.snapshots import SmallSnapshot, StateSaver, has_same_items, is_flat
 from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
@@ -152,7 +152,7 @@ class _Reader:
     """Reads an iterator that may mutate the items that it has yielded."""
 
     def __init__(self) -> None:
-        self._snapshots = Snapshots()
+        self._saver = StateSaver()
         self._rows: dict[int, Any] = {}
         """By position, copies of the items that are short and flat; that is much cheaper than a snapshot."""
         self._taken: dict[int, Any] = {}
@@ -160,7 +160,7 @@ class _Reader:
     @property
     def copied_bytes(self) -> int:
         """The size of the snapshots that may be retained."""
-        return self._snapshots.copied_bytes
+        return self._saver.copied_bytes
 
     def read(self, iterator: Iterator[Any]) -> Iterator[Any]:
         """Yield the items, and take a snapshot of each one that other code could still mutate."""
@@ -171,7 +171,7 @@ class _Reader:
             if last:
                 # Most generators have dropped the previous item by now, and its snapshot need not take memory.
                 if type(taken[at]) is not SmallSnapshot and is_private(last):
-                    last = self._snapshots.restore(last, [taken.pop(at)])
+                    last = self._saver.restore(last, [taken.pop(at)])
                 yield last.pop()
             at += 1
             kind = type(item)
@@ -186,7 +186,7 @@ class _Reader:
                 if is_private(last):
                     yield last.pop()
                 else:
-                    taken[at] = self._snapshots.take(last[0])
+                    taken[at] = self._saver.take(last[0])
         yield from last
 
     def restore(self, items: list[Any]) -> list[Any]:
@@ -194,7 +194,7 @@ class _Reader:
         for at, row in self._rows.items():
             if not has_same_items(items[at], row):
                 items[at] = row
-        values = self._snapshots.restore(map(items.__getitem__, self._taken), self._taken.values())
+        values = self._saver.restore(map(items.__getitem__, self._taken), self._taken.values())
         for at, value in zip(self._taken, values, strict=True):
             items[at] = value
         return items

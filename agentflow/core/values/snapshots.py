@@ -37,7 +37,7 @@ _SHARED: Final = ("agentflow", "matplotlib")
 """Packages whose objects are passed to tasks by reference: handles, runs and figures."""
 
 _Parts: TypeAlias = tuple[Any, list[Any], list[Any]]
-"""The attributes of a `Snapshot`."""
+"""The attributes of a `SavedState`."""
 
 _Key: TypeAlias = tuple[int, int]
 """The id of an object, and how many levels of it are split."""
@@ -46,8 +46,8 @@ _Seen: TypeAlias = dict[_Key, tuple[Any, Any]]
 """The objects already visited in one pass, during which nothing can change, with their snapshots."""
 
 
-class Snapshot:
-    """The state of one object.
+class SavedState:
+    """A snapshot: the state that one object had.
 
     Attributes
     ----------
@@ -67,13 +67,13 @@ class Snapshot:
         self.parts = parts
 
 
-class SmallSnapshot(Snapshot):
+class SmallSnapshot(SavedState):
     """The snapshot of a whole value that takes little memory."""
 
     __slots__ = ()
 
 
-class Snapshots:
+class StateSaver:
     """Takes and restores snapshots.
 
     Attributes
@@ -83,11 +83,11 @@ class Snapshots:
 
     Examples
     --------
-    >>> snapshots, names, row = Snapshots(), ["x"] * 1000, [0]
+    >>> saver, names, row = StateSaver(), ["x"] * 1000, [0]
     >>> item = {"names": names, "row": row}
-    >>> taken = snapshots.take(item)
+    >>> taken = saver.take(item)
     >>> row[0] = 1
-    >>> [value] = snapshots.restore([item], [taken])
+    >>> [value] = saver.restore([item], [taken])
     >>> value["row"], value["names"] is names
     ([0], True)
     """
@@ -95,7 +95,7 @@ class Snapshots:
     def __init__(self) -> None:
         self.copied_bytes = 0
         # An id can be reused by another object, so contents are always compared.
-        self._latest: weakref.WeakValueDictionary[_Key, Snapshot] = weakref.WeakValueDictionary()
+        self._latest: weakref.WeakValueDictionary[_Key, SavedState] = weakref.WeakValueDictionary()
 
     def take(self, value: Any) -> Any:
         """Return a snapshot, or the value itself if it is immutable or cannot be copied."""
@@ -137,14 +137,14 @@ class Snapshots:
         if not children and is_flat(value):
             if latest is not None and has_same_items(value, latest.state):
                 return latest
-            made = Snapshot(value.copy(), [], [])
+            made = SavedState(value.copy(), [], [])
         elif (version := _table_version(value)) is not None:
             if latest is not None and _is_same_table(value, version, latest):
                 return latest
-            made = Snapshot(value.copy(deep=False), [], version)
+            made = SavedState(value.copy(deep=False), [], version)
         else:
             try:
-                made = Snapshot(
+                made = SavedState(
                     *(
                         _of_array(value)
                         or (_Splitter(children, take) if children else _Pickler()).parts(value)
@@ -161,6 +161,10 @@ class Snapshots:
                 self.copied_bytes += len(made.state) + sum(map(len, made.buffers))
         self._latest[key] = made
         return made
+
+
+Snapshots = StateSaver
+"""The name of `StateSaver` up to release 0.8."""
 
 
 def _small(value: Any) -> SmallSnapshot | None:
@@ -183,7 +187,7 @@ def _of_array(value: Any) -> _Parts | None:
     return (kind, value.shape, value.dtype), [value.data], []
 
 
-def _is_same(old: Snapshot, new: Snapshot) -> bool:
+def _is_same(old: SavedState, new: SavedState) -> bool:
     # A bytearray is compared with a view by `memcmp`.
     return (
         type(old.state) is type(new.state)
@@ -321,7 +325,7 @@ class _Splitter(_Pickler):
 
 
 def _part(number: int) -> Any:
-    """Mark a reference to `Snapshot.parts` in a pickle; `_Unpickler` resolves it."""
+    """Mark a reference to `SavedState.parts` in a pickle; `_Unpickler` resolves it."""
     raise pickle.UnpicklingError(f"part {number} of a snapshot cannot be read without the snapshot")
 
 
@@ -337,7 +341,7 @@ def _as_subclass(array: Any, kind: type, attributes: dict[str, Any]) -> Any:
 
 
 class _Unpickler(pickle.Unpickler):
-    def __init__(self, snapshot: Snapshot, built: dict[int, Any]) -> None:
+    def __init__(self, snapshot: SavedState, built: dict[int, Any]) -> None:
         super().__init__(io.BytesIO(snapshot.state), buffers=snapshot.buffers)
         self._parts, self._built = snapshot.parts, built
 
@@ -351,7 +355,7 @@ class _Unpickler(pickle.Unpickler):
 
 def _build(taken: Any, built: dict[int, Any]) -> Any:
     """Return the value of a snapshot; `built` caches values by the id of their snapshot."""
-    if not isinstance(taken, Snapshot):
+    if not isinstance(taken, SavedState):
         return taken
     if id(taken) not in built:
         value = taken.state
@@ -417,7 +421,7 @@ def _is_borrowed(box: list[Any]) -> bool:
     return isinstance(box[0], bytearray | memoryview)
 
 
-def _is_same_table(value: Any, version: list[Any], latest: Snapshot) -> bool:
+def _is_same_table(value: Any, version: list[Any], latest: SavedState) -> bool:
     copy = latest.state
     return (
         type(copy) is type(value)

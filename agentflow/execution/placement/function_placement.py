@@ -40,7 +40,7 @@ from agentflow.execution.module_variables.offering import Offered
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.contents import CallContents
 from agentflow.execution.placement.locations import Launch
-from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.placement.snapshot import PickledFunction
 from agentflow.execution.placement.thread_copies import ThreadCopies
 from agentflow.ids import AttemptId
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
@@ -83,7 +83,7 @@ class Capture(NamedTuple):
 
     contents: CallContents
     constants: Constants
-    snapshot: Snapshot | None
+    snapshot: PickledFunction | None
     """None if there is nothing to copy, as for a function that a process can import."""
     offered: Offered | None = None
     """The variables of the user's imported modules, if the calls use any."""
@@ -138,7 +138,7 @@ class FunctionPlacement:
     argument_bytes: float = 0.0
     """The mean size of one call's arguments."""
     needs: Needs = field(default_factory=Needs)
-    snapshot: Snapshot | None = None
+    snapshot: PickledFunction | None = None
     offered: Offered | None = None
     thread_copies: ThreadCopies | None = None
     """Set if a call that runs on a thread must use a copy of the snapshot."""

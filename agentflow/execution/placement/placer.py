@@ -44,7 +44,7 @@ from agentflow.execution.placement.function_placement import (
     Variables,
 )
 from agentflow.execution.placement.sharing import ClassAndModuleState, namespaces_in
-from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.placement.snapshot import PickledFunction
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import CallTable, options_at
@@ -228,7 +228,7 @@ class Placer:
             return Capture(contents, constants, snapshot=None)
         # A thread keeps its copy between batches, so a process does too: a dict that the calls use as a memo stays filled.
         is_kept = is_auto and len(calls) > 1
-        snapshot = Snapshot(contents, constants, self._blobs, is_kept=is_kept)
+        snapshot = PickledFunction(contents, constants, self._blobs, is_kept=is_kept)
         # `has_objects` is not about that list. It says that taking the snapshot met more than code and built-in data.
         if is_auto and contents.has_objects:
             snapshot.check()  # an object may be pickled without an error, and still fail to load

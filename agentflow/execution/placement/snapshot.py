@@ -11,7 +11,7 @@ the calls do not see what the program changes later:
     >>> contents = CallContents(is_strict=True)
     >>> contents.add_calls([Call(scale, (10,))])
     >>> blobs = Blobs(new_path=lambda: "unused")  # nothing here is large enough for a file
-    >>> snapshot = Snapshot(contents, Constants(), blobs, is_kept=False)
+    >>> snapshot = PickledFunction(contents, Constants(), blobs, is_kept=False)
     >>> rate = 3
 
 A thread loads a copy, and looks up the function in it:
@@ -107,8 +107,10 @@ def _initial_memo(constants: Constants, borrowed: list[Any]) -> list[Any]:
     return [*constants.values, *padding, *borrowed]
 
 
-class Snapshot:
-    """Pickles the objects of some calls, or raises the error of doing so. Any thread may then use it.
+class PickledFunction:
+    """The snapshot of a function.
+
+    It pickles the objects of some calls, or raises the error of doing so. Any thread may then use it.
 
     Parameters
     ----------
@@ -330,7 +332,7 @@ def _large_variables(objects: Sequence[Any]) -> list[Any]:
 
 
 class _Sent:
-    """The wrapper of `Snapshot.around`. An error of pickling names the parts of `__wrapped__`."""
+    """The wrapper of `PickledFunction.around`. An error of pickling names the parts of `__wrapped__`."""
 
     def __init__(self, value: Any, reduce: Callable[[], tuple[Any, ...]]) -> None:
         self.__wrapped__ = value
@@ -342,7 +344,7 @@ class _Sent:
 
 
 class _SentCall(functools.partial[Any]):
-    """The wrapper of `Snapshot.around_call`, which an executor may either call or pickle."""
+    """The wrapper of `PickledFunction.around_call`, which an executor may either call or pickle."""
 
     reduce: Callable[[], tuple[Any, ...]]
 

@@ -33,7 +33,7 @@ from types import CoroutineType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.context_variables import setting
-from agentflow.execution.placement.snapshot import Loaded, Snapshot
+from agentflow.execution.placement.snapshot import Loaded, PickledFunction
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.value_files import pickle_value
@@ -60,7 +60,7 @@ class ThreadCopies:
 
     Parameters
     ----------
-    snapshot : Snapshot
+    snapshot : PickledFunction
         The pickled function.
     is_in_arguments : bool
         Whether the arguments have objects of the snapshot, as in `apply(helper)` with a notebook's function `helper`.
@@ -71,7 +71,7 @@ class ThreadCopies:
     """
 
     def __init__(
-        self, snapshot: Snapshot, *, is_in_arguments: bool, is_nested: bool, copies_classes: bool
+        self, snapshot: PickledFunction, *, is_in_arguments: bool, is_nested: bool, copies_classes: bool
     ) -> None:
         self.copies_classes = copies_classes
         self.compared: set[object] = set()

@@ -64,7 +64,7 @@ from agentflow.objects.copying import IMMUTABLE
 from agentflow.objects.engine_values import ON_ENGINE
 from agentflow.objects.lending import Result, StoredValue
 from agentflow.objects.sizes import size_bytes
-from agentflow.objects.small_pickles import Snapshots, values_of
+from agentflow.objects.small_pickles import ResultPickler, values_of
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 from agentflow.serialization.sent_classes import reading_inputs
 
@@ -365,8 +365,8 @@ class Completer:
         """Do `store_small` for the rows of a joint call if possible, and return their completions."""
         if not self.groups_small():
             return None
-        snapshots = Snapshots(is_sent=False, constants=self._tables.get(carrier).constants())
-        small = as_small(carrier.rows, outcomes, snapshots)
+        result_pickler = ResultPickler(is_sent=False, constants=self._tables.get(carrier).constants())
+        small = as_small(carrier.rows, outcomes, result_pickler)
         if small is None:
             return None
         stored_sizes = self.store_small(carrier.rows, small, pending)

@@ -12,7 +12,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.execution.cache.observing.observation import Findings, Observed
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
-from agentflow.objects.small_pickles import Snapshots
+from agentflow.objects.small_pickles import ResultPickler
 
 
 def outcomes_of_rows(outcome: CallOutcome, values: list[Any], findings: Findings | None) -> list[CallOutcome]:
@@ -40,13 +40,13 @@ def _findings_of_rows(findings: Findings, values: list[Any]) -> list[Findings]:
 
 
 def as_small(
-    rows: Sequence[Order], outcomes: list[CallOutcome], snapshots: Snapshots
+    rows: Sequence[Order], outcomes: list[CallOutcome], result_pickler: ResultPickler
 ) -> SmallOutcomes | None:
     """Return the outcomes as one table, or None unless all their results are small."""
     cells: list[Any] = []
     for row, outcome in zip(rows, outcomes, strict=True):
         value, findings = outcome.value if type(outcome.value) is Observed else (outcome.value, None)
-        snapshot, size = snapshots.take(value)
+        snapshot, size = result_pickler.take(value)
         if not size:
             return None
         cells += row.attempt, snapshot, size, findings, outcome.started, outcome.finished, outcome.cpu_s, 0

@@ -26,7 +26,7 @@ class SmallOutcomes(NamedTuple):
     attempts
         The ids, which ascend.
     snapshots, sizes
-        Each result as `Snapshots.take` has copied or pickled it, and its size in bytes.
+        Each result as `ResultPickler.take` has copied or pickled it, and its size in bytes.
     findings
         What the cache has observed during each call, such as the files that it read.
     started, finished, cpu_secs

@@ -15,7 +15,7 @@ import agentflow as af
 from agentflow.core.scheduling import Call
 from agentflow.execution.placement.blobs import Blobs, read_blob
 from agentflow.execution.placement.contents import CallContents
-from agentflow.execution.placement.snapshot import Snapshot
+from agentflow.execution.placement.snapshot import PickledFunction
 from agentflow.objects.scratch import Scratch
 from agentflow.serialization.constants import Constants
 
@@ -330,7 +330,7 @@ def test_objects_with_their_own_pickling_borrow_the_table_that_they_share(notebo
             method.__self__.lock = lock
     contents = CallContents(is_strict=False)
     contents.add_calls([Call(method) for method in notebook.methods])
-    snapshot = Snapshot(contents, Constants(), Blobs(lambda: "unused"), is_kept=False)
+    snapshot = PickledFunction(contents, Constants(), Blobs(lambda: "unused"), is_kept=False)
     assert snapshot.size_bytes < 2 * len(pickle.dumps(notebook.table))
     copy = snapshot.load()
     assert not any(hasattr(obj, "number") or hasattr(obj, "__self__") for obj in copy.objects)
