@@ -23,8 +23,8 @@ from agentflow.core.values.references import other_references
 from agentflow.core.values.small_data import object_cells
 from agentflow.core.values.value_copies import library_of
 from agentflow.objects.copying import (
-    IMMUTABLE,
     LARGE_ARRAY_BYTES,
+    NEVER_COPIED,
     Copier,
     CopyContext,
     Storage,
@@ -131,7 +131,7 @@ def _copy_cells(context: CopyContext, array: Any) -> None:
     """Replace the Python objects in an array by copies."""
     for name in array.dtype.names or ():
         _copy_cells(context, array[name])
-    if array.dtype == object and not IMMUTABLE.issuperset(map(type, cells := array.ravel().tolist())):
+    if array.dtype == object and not NEVER_COPIED.issuperset(map(type, cells := array.ravel().tolist())):
         import numpy as np
 
         array[...] = np.fromiter(map(context.copy, cells), object, len(cells)).reshape(array.shape)
@@ -324,7 +324,7 @@ def _view(context: CopyContext, value: Any) -> Any:
 
 
 def _frame(context: CopyContext, value: Any) -> Any:
-    if not IMMUTABLE.issuperset(map(type, object_cells(value))):
+    if not NEVER_COPIED.issuperset(map(type, object_cells(value))):
         return copy_by_parts(context, value)  # its own `__deepcopy__` shares the cells
     # Even a deep copy would share the buffers of Arrow columns.
     made = copy_by_parts(CopyContext(), value) if _is_small_view(context, value) else value.copy(deep=False)
@@ -353,7 +353,7 @@ def _is_small_view(context: CopyContext, table: Any) -> bool:
     while waiting:
         each = waiting.pop()
         kind = type(each)
-        if kind in IMMUTABLE or id(each) in seen:
+        if kind in NEVER_COPIED or id(each) in seen:
             continue
         seen.add(id(each))
         if kind is array:

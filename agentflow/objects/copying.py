@@ -41,7 +41,7 @@ from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.shared_memory import Pages
 from agentflow.serialization.documents import has_document
 
-IMMUTABLE: Final[frozenset[type]] = frozenset(
+NEVER_COPIED: Final[frozenset[type]] = frozenset(
     {
         *(
             type(None),
@@ -72,15 +72,15 @@ def has_immutable_items(value: Any) -> bool:
     """Return whether a value is a built-in container of immutable values."""
     kind = type(value)
     if kind is dict:
-        return IMMUTABLE.issuperset(map(type, value.values())) and are_immutable(
-            list(value), IMMUTABLE.__contains__
+        return NEVER_COPIED.issuperset(map(type, value.values())) and are_immutable(
+            list(value), NEVER_COPIED.__contains__
         )
-    return kind in (list, tuple, set) and IMMUTABLE.issuperset(map(type, value))
+    return kind in (list, tuple, set) and NEVER_COPIED.issuperset(map(type, value))
 
 
 def is_scalar(kind: type) -> bool:
     """Return whether the instances of a type need no copy, and may therefore be part of plain data."""
-    if kind in IMMUTABLE or issubclass(kind, enum.Enum):
+    if kind in NEVER_COPIED or issubclass(kind, enum.Enum):
         return True
     return (_COPIERS.get(kind) or _find_copier(kind)) is no_copy
 
@@ -182,7 +182,7 @@ class CopyContext:
     def copy(self, value: Any) -> Any:
         """Copy a value."""
         kind = type(value)
-        if kind in IMMUTABLE:
+        if kind in NEVER_COPIED:
             return value
         copied = self.memo.get(id(value), self)
         if copied is not self:
@@ -371,7 +371,7 @@ def _copy_attributes(context: CopyContext, value: Any) -> Any:
     if not attributes or not _RESOURCES.isdisjoint(kinds):
         return _copy_instance(context, value)  # it may have to be shared
     copied = context.memo[id(value)] = object.__new__(type(value))
-    copied.__dict__.update(attributes if kinds <= IMMUTABLE else context.copy(value.__dict__))
+    copied.__dict__.update(attributes if kinds <= NEVER_COPIED else context.copy(value.__dict__))
     return copied
 
 
@@ -575,7 +575,7 @@ HINT_FROM_ITEMS: Final = 32
 
 def _list(context: CopyContext, value: list[Any]) -> Any:
     copied: Any
-    if IMMUTABLE.issuperset(map(type, value)):
+    if NEVER_COPIED.issuperset(map(type, value)):
         copied = context.memo[id(value)] = value.copy()
         if len(copied) >= HINT_FROM_ITEMS:
             context.add_hint(copied, _shallow)
@@ -600,8 +600,8 @@ def _dict(context: CopyContext, value: dict[Any, Any]) -> Any:
         return copied
     memo, copy, at = context.memo, context.copy, id(value)
     value = value.copy()  # another thread may add to it meanwhile
-    has_immutable_keys = IMMUTABLE.issuperset(map(type, value))
-    if has_immutable_keys and IMMUTABLE.issuperset(map(type, value.values())):
+    has_immutable_keys = NEVER_COPIED.issuperset(map(type, value))
+    if has_immutable_keys and NEVER_COPIED.issuperset(map(type, value.values())):
         memo[at] = value
         return value
     copied = memo[at] = {}
@@ -616,7 +616,7 @@ def _defaultdict(context: CopyContext, value: defaultdict[Any, Any]) -> Any:
 
 def _tuple(context: CopyContext, value: tuple[Any, ...]) -> Any:
     is_long = len(value) >= HINT_FROM_ITEMS
-    if IMMUTABLE.issuperset(map(type, value)) or (is_long and are_immutable([value], is_scalar)):
+    if NEVER_COPIED.issuperset(map(type, value)) or (is_long and are_immutable([value], is_scalar)):
         is_immutable = True
     elif is_long and not context.is_known(value[0]) and (copied := context.copy_plain(value)):
         return copied
@@ -635,7 +635,7 @@ def _set(context: CopyContext, value: set[Any]) -> Any:
     if len(value) >= HINT_FROM_ITEMS and (copied := context.copy_plain(value)):
         return copied
     items = list(value)
-    if IMMUTABLE.issuperset(map(type, items)):
+    if NEVER_COPIED.issuperset(map(type, items)):
         copied = context.memo[id(value)] = set(items)
         return copied
     copied = context.memo[id(value)] = set()
@@ -645,7 +645,7 @@ def _set(context: CopyContext, value: set[Any]) -> Any:
 
 def _frozenset(context: CopyContext, value: frozenset[Any]) -> Any:
     items = list(value)
-    parts = items if IMMUTABLE.issuperset(map(type, items)) else [context.copy(each) for each in items]
+    parts = items if NEVER_COPIED.issuperset(map(type, items)) else [context.copy(each) for each in items]
     if all(map(is_, parts, items)):
         return _share_immutable(context, value)
     return context.memo.setdefault(id(value), frozenset(parts))

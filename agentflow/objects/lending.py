@@ -26,8 +26,8 @@ from agentflow.objects.arrays import are_unshared, view_to_lend
 from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.copying import (
     BULK_BYTES,
-    IMMUTABLE,
     LARGE_ARRAY_BYTES,
+    NEVER_COPIED,
     CopyContext,
     CopyHints,
     Storage,
@@ -162,7 +162,7 @@ def keep(value: Any, size: int = 0) -> StoredValue:
 
 def _keep(value: Any, size: int, large_from: int, storage: Storage) -> tuple[StoredValue, list[Any]]:
     """Store a value, and also return the views of the arrays that were not copied."""
-    if type(value) in IMMUTABLE:
+    if type(value) in NEVER_COPIED:
         return StoredValue(value), []
     hints: CopyHints = {}
     context = CopyContext(hints=hints)
@@ -188,7 +188,7 @@ def combine(parts: Iterable[StoredValue], join: Callable[[list[Any]], Any]) -> S
         hints.update(part.hints or {})
         pinned.update(part.pinned or {})
     values = [part.value for part in parts]
-    has_loose_items = not IMMUTABLE.issuperset(map(type, values))
+    has_loose_items = not NEVER_COPIED.issuperset(map(type, values))
     return StoredValue(join(values), hints, pinned, has_loose_items=has_loose_items)
 
 
@@ -201,7 +201,7 @@ class Loan(CopyContext):
         self.has_loose_items |= kept.has_loose_items
         if kept.hints is not None:
             self.known.append(kept.hints)
-        elif type(value) not in IMMUTABLE:
+        elif type(value) not in NEVER_COPIED:
             self.own(value)
         return value
 

@@ -20,12 +20,12 @@ from typing import Any, Final, NamedTuple
 
 from agentflow.core.values.small_data import arrays_of
 from agentflow.core.values.value_copies import library_of
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 
 UNKNOWN_BYTES: Final = 1 << 20
 """The size that is added for a value with parts of unknown size."""
 
-_ATOMS: Final = IMMUTABLE | {bytearray}
+_ATOMS: Final = NEVER_COPIED | {bytearray}
 _SEQUENCES: Final = (list, tuple, set, frozenset, deque)
 _CONTAINERS: Final = (dict, *_SEQUENCES)
 _SAMPLE: Final = 16

@@ -41,7 +41,7 @@ import msgspec
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.values.references import other_references
 from agentflow.core.values.value_copies import ATOMS
-from agentflow.objects.copying import IMMUTABLE, CopyContext
+from agentflow.objects.copying import NEVER_COPIED, CopyContext
 from agentflow.objects.small_results import MAX_BYTES, small_copy
 from agentflow.serialization.constants import MEMOIZE_BUFFER, memo_of
 
@@ -99,7 +99,7 @@ def values_of(snapshots: Iterable[Any]) -> list[Any]:
 
 def copies_of(snapshots: list[Any]) -> list[Any]:
     """Return private copies of the results that snapshots stand for."""
-    if IMMUTABLE.issuperset(map(type, snapshots)):
+    if NEVER_COPIED.issuperset(map(type, snapshots)):
         return snapshots
     context = CopyContext()
 

@@ -23,7 +23,7 @@ from agentflow.cluster.run_check.comparison import (
 from agentflow.cluster.run_check.outcomes import Raised, compare_outcomes
 from agentflow.core.values.value_copies import library_of
 from agentflow.introspection.lookup import is_a
-from agentflow.objects.copying import IMMUTABLE, CopyContext, is_scalar
+from agentflow.objects.copying import NEVER_COPIED, CopyContext, is_scalar
 
 MAX_FIELDS: Final = 16
 """A longer list or Series of scalars is taken for an array, and not for a record."""
@@ -200,7 +200,7 @@ def _compare_layouts(first: _Record, second: _Record) -> Mismatch | None:
 def _record_of(value: Any) -> _Record | None:
     """Divide a value, or return None if it is compared as a whole."""
     kind = type(value)
-    if kind in IMMUTABLE or kind is Raised:
+    if kind in NEVER_COPIED or kind is Raised:
         return None
     if isinstance(value, dict):
         keys = list(value) if isinstance(value, collections.OrderedDict) else set(value)

@@ -8,7 +8,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 
 DEPTH: Final = 4
 """How many levels of tuples are searched, including the two that hold the arguments."""
@@ -82,5 +82,5 @@ def _mutable_parts(value: Any, depth: int = DEPTH) -> Iterator[Any]:
     if type(value) is tuple:
         for part in value if depth else ():
             yield from _mutable_parts(part, depth - 1)
-    elif type(value) not in IMMUTABLE:
+    elif type(value) not in NEVER_COPIED:
         yield value

@@ -39,7 +39,7 @@ from agentflow.execution.module_variables.finding import ModuleVariable
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 
 CHEAP_SECS: Final = 0.002
 """Code that is hashed within this time is checked after every task."""
@@ -108,7 +108,7 @@ class Survey(CodeHash):
         self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
 
     def add_object(self, value: Any) -> None:  # noqa: D102
-        self._has_objects |= type(value) not in IMMUTABLE
+        self._has_objects |= type(value) not in NEVER_COPIED
         if type(value) in (MEMOIZED, OncePerProcess):
             self._memoized.setdefault(value, self._ignored)
         super().add_object(value)

@@ -15,7 +15,7 @@ from typing import Any, Final
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import Refused
 from agentflow.execution.task_context.current_task import current_task
-from agentflow.objects.copying import IMMUTABLE, register_shared
+from agentflow.objects.copying import NEVER_COPIED, register_shared
 from agentflow.objects.lending import StoredValue
 
 _SHUFFLE_BY_TASKS: Final = 'build it again after dask.config.set({"dataframe.shuffle.method": "tasks"})'
@@ -38,7 +38,7 @@ class DaskCall:
         with _netcdf_turn if node.writes_netcdf else contextlib.nullcontext():
             result = node.node(dict(zip(node.inputs, values, strict=True)))
         is_sent = node.steps is None  # then the result is pickled in any case
-        return result if is_sent or type(result) in IMMUTABLE else StoredValue(result)
+        return result if is_sent or type(result) in NEVER_COPIED else StoredValue(result)
 
 
 class DaskNode:

@@ -44,7 +44,7 @@ from agentflow.execution.placement.uncopyable import CopyCheck, culprit_in_code
 from agentflow.execution.submission.arguments import Wrapper, shared_part, unwrapped
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.sizes import is_pandas, size_bytes
 from agentflow.serialization.memo_tokens import follow_memo
 from agentflow.serialization.pickling import is_found_by_name, pickler_with
@@ -250,7 +250,7 @@ def _reduce_argument(contents: CallContents, obj: Any, usual: Callable[[Any], An
     if library_of(kind) in _DATA_LIBRARIES and not callable(obj):
         contents.argument_bytes += getattr(obj, "nbytes", None) or size_bytes(obj)
         return _SKIP_PARTS
-    return _SKIP_PARTS if kind in IMMUTABLE else usual(obj)
+    return _SKIP_PARTS if kind in NEVER_COPIED else usual(obj)
 
 
 # --- The second search: the functions and their variables -------------------------------------------------------

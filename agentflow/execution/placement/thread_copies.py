@@ -35,7 +35,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.context_variables import setting
 from agentflow.execution.placement.snapshot import Loaded, PickledFunction
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.value_files import pickle_value
 from agentflow.serialization.constants import Constants
 from agentflow.serialization.exceptions import chain_of, pack_exception, unpack_exception
@@ -121,8 +121,7 @@ class ThreadCopies:
 
         If looking inside it fails, because it cannot be pickled, the argument is returned as it is.
         """
-        # `IMMUTABLE` includes plain classes and functions, so such an argument may still need `_swap_object`.
-        if self._looks_inside_arguments and type(value) not in IMMUTABLE:
+        if self._looks_inside_arguments and type(value) not in NEVER_COPIED:
             return _with_replaced(value, functools.partial(self._swap_object, copy), self._snapshot.constants)
         return self._swap_object(copy, value)
 
@@ -145,8 +144,7 @@ def with_program_classes(constants: Constants, run: Callable[..., Any], *args: A
         value = run(*args)
     if type(value) is CoroutineType:
         return _await_with_program_classes(constants, value)
-    # `IMMUTABLE` includes plain classes, and the result may itself be a copied class.
-    if type(value) in IMMUTABLE:
+    if type(value) in NEVER_COPIED:
         return _original(value)
     return _with_replaced(value, _original, constants)
 

@@ -21,7 +21,7 @@ from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.executors.thread_pools import sharing_cores
-from agentflow.objects.copying import IMMUTABLE, CopyContext, register_copier, register_shared
+from agentflow.objects.copying import NEVER_COPIED, CopyContext, register_copier, register_shared
 from agentflow.objects.sizes import size_bytes
 from agentflow.task_output.log_records import process_id
 
@@ -123,7 +123,7 @@ class CallBatch:
         """Combine calls."""
         functions, positional, keywords = zip(*calls, strict=True)
         parts = itertools.chain(functions, *positional, *map(dict.values, keywords))
-        is_immutable = IMMUTABLE.issuperset(map(type, parts))
+        is_immutable = NEVER_COPIED.issuperset(map(type, parts))
         return cls((functions, positional, keywords), is_immutable, len(calls) * size_bytes(calls[0]))
 
     def run(self) -> list[Any]:
@@ -252,7 +252,7 @@ def _has_callbacks(*values: Any) -> bool:
     """Return whether these values are or contain an estimator with callbacks."""
     waiting, seen = list(values), set[int]()
     for value in waiting:
-        if type(value) in IMMUTABLE or id(value) in seen:
+        if type(value) in NEVER_COPIED or id(value) in seen:
             continue
         seen.add(id(value))
         if is_estimator(value):

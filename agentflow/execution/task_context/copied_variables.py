@@ -28,7 +28,7 @@ from agentflow.introspection.reach import (
     parts_of,
     walk,
 )
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.serialization.sent_classes import is_copy
 from agentflow.task_output import captured_output
 
@@ -123,7 +123,9 @@ class CopiedVariables:
             links = Links({"attribute", "class"} if self._is_copy(value) else ())
         elif kind in CONTAINERS:
             links = Links({"item"} if len(value) <= SEARCHED_ITEMS else ())
-        elif kind not in IMMUTABLE and kind is not OncePerProcess:  # a loader is meant to set up its process
+        elif (
+            kind not in NEVER_COPIED and kind is not OncePerProcess
+        ):  # a loader is meant to set up its process
             links = CALLED | {"class", "attribute"} if is_local(kind.__module__) else CALLED
         return [part.value for part in parts_of(value, links)] if links else []
 
@@ -147,14 +149,14 @@ def _variables_of_function(fn: FunctionType) -> Iterator[Variable]:
     space, code = fn.__globals__, fn.__code__
     is_imported = bool(module_of(fn))
     entries = functools.partial(_entries, is_imported=is_imported)
-    mutable = [name for name in global_names(code) if type(space.get(name)) not in IMMUTABLE]
+    mutable = [name for name in global_names(code) if type(space.get(name)) not in NEVER_COPIED]
     yield from entries(space, space, [*mutable, *assigned_globals(code)])
     yield from entries(fn, vars(fn), list(own_attributes(fn)))
     for name, cell in zip(code.co_freevars, fn.__closure__ or (), strict=True):
         if _is_data(content_of(cell)):
             yield Variable((id(cell), name), name, functools.partial(content_of, cell), is_imported)
     defaults = dict(defaults_of(fn)) | (fn.__kwdefaults__ or {})
-    yield from entries(fn, defaults, [name for name in defaults if type(defaults[name]) not in IMMUTABLE])
+    yield from entries(fn, defaults, [name for name in defaults if type(defaults[name]) not in NEVER_COPIED])
 
 
 def _entries(owner: Any, space: Any, names: Sequence[str], *, is_imported: bool) -> Iterator[Variable]:

@@ -39,7 +39,7 @@ from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import Key, ObjectStore, Reference
 from agentflow.objects.bulk_copies import CopyLayout
-from agentflow.objects.copying import IMMUTABLE, CopyContext
+from agentflow.objects.copying import NEVER_COPIED, CopyContext
 from agentflow.objects.lending import Loan, StoredValue
 from agentflow.serialization.sent_classes import reading_inputs
 
@@ -236,7 +236,7 @@ class _Inputs:
         """Return an argument with its handles replaced."""
         if type(argument) is TaskHandle:
             return self.lookup(argument)
-        if type(argument) in IMMUTABLE or isinstance(self.loan.hint_for(argument), CopyLayout):
+        if type(argument) in NEVER_COPIED or isinstance(self.loan.hint_for(argument), CopyLayout):
             return argument  # plain data holds no handles, and may be long
         return substitute(argument, self.lookup)
 

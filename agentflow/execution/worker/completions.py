@@ -60,7 +60,7 @@ from agentflow.executors.timeouts import CallTimedOut
 from agentflow.ids import AttemptId
 from agentflow.objects import small_results
 from agentflow.objects.base import ObjectStore, StoreUnavailable
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.engine_values import ON_ENGINE
 from agentflow.objects.lending import Result, StoredValue
 from agentflow.objects.sizes import size_bytes
@@ -73,7 +73,7 @@ EXPAND = TaskKind.EXPAND
 COMPLETED = Settlement.COMPLETED
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
-_STORED_AS_IT_IS: Final = IMMUTABLE | {StoredValue, TemporaryValue, CachedValue, *ON_ENGINE}
+_STORED_AS_IT_IS: Final = NEVER_COPIED | {StoredValue, TemporaryValue, CachedValue, *ON_ENGINE}
 """The types of results that are not wrapped in a `Result` to be copied: they are immutable, or copies already."""
 
 _MAX_SMALL_BYTES_IN_MEMORY: Final = 128 * small_results.MAX_BYTES

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeAlias
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.introspection.code_reading import read_only_parameters, reading_of
 from agentflow.objects.bulk_copies import CopyLayout
-from agentflow.objects.copying import IMMUTABLE, CopyContext
+from agentflow.objects.copying import NEVER_COPIED, CopyContext
 
 LAZY_FROM_ITEMS: Final = 1000
 """A shorter dict or list always gets an ordinary copy."""
@@ -65,7 +65,7 @@ def copy_call(context: CopyContext, fn: Any, args: tuple[Any, ...], kwargs: dict
 
 def _copy_whole(context: CopyContext, fn: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _CallParts:
     copy_all = context.copy_all
-    if type(fn) not in IMMUTABLE:
+    if type(fn) not in NEVER_COPIED:
         fn = copy_all(fn)
     return fn, tuple(map(copy_all, args)), copy_all(kwargs) if kwargs else kwargs
 
@@ -94,7 +94,7 @@ def _layout_if_lazy(context: CopyContext, value: Any) -> CopyLayout | None:
     """Return the layout of a long table of stored plain data, unless an ordinary copy is likely to be faster."""
     if type(value) not in _TABLES or len(value) < LAZY_FROM_ITEMS:
         return None
-    if type(value) is list and type(value[0]) in IMMUTABLE:
+    if type(value) is list and type(value[0]) in NEVER_COPIED:
         return None
     layout = context.hint_for(value)
     return layout if isinstance(layout, CopyLayout) and not layout.is_read_widely else None

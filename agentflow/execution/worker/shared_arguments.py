@@ -17,7 +17,7 @@ from agentflow.errors import AgentflowError
 from agentflow.execution.engines.dask_tasks import DaskCall
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_tables import CallTables
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.objects.sizes import size_bytes
 
@@ -49,7 +49,7 @@ class SharedArguments:
     def _shares_largest_part(self, table: CallTable, position: int) -> bool:
         """Return whether the largest mutable part of a call also belongs to a call that was submitted next to it."""
         parts = _parts_of(table.calls[position])
-        mutable = [index for index, part in enumerate(parts) if type(part) not in IMMUTABLE]
+        mutable = [index for index, part in enumerate(parts) if type(part) not in NEVER_COPIED]
         if not mutable:
             return False
         largest = mutable[0]

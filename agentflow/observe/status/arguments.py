@@ -33,7 +33,7 @@ from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.base import Key
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.observe.status.guarded_repr import guarded_repr
 from agentflow.observe.status.run_facts import RunFacts
 
@@ -161,7 +161,7 @@ def _shown(call: Call, args: tuple[Any, ...], kwargs: dict[str, Any], *, is_snap
         fn, args, kwargs = fn.fn, (*first, *args[1:]), {**named, **kwargs}
     arguments = list(map(Argument, names or _positional_names(fn), args[:ARGUMENTS]))
     arguments += [Argument(key, value, is_keyword=True) for key, value in islice(kwargs.items(), ARGUMENTS)]
-    is_fixed = (type(each.value) in {*IMMUTABLE, TaskHandle, MapHandle, Placeholder} for each in arguments)
+    is_fixed = (type(each.value) in {*NEVER_COPIED, TaskHandle, MapHandle, Placeholder} for each in arguments)
     may_have_changed = not (is_snapshot or all(is_fixed))
     return ShownCall(name_of(call.fn), callee_of(fn), arguments, call.has_handles, may_have_changed)
 

@@ -31,7 +31,7 @@ from agentflow.execution.cache.observing.lazy_values import states_behind
 from agentflow.introspection.lookup import find_named, is_a
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.slots import slots_of
-from agentflow.objects.copying import IMMUTABLE
+from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
 from agentflow.objects.sizes import size_bytes
 from agentflow.serialization.tensors import bytes_of, is_dense
@@ -114,7 +114,7 @@ class TensorPlace(NamedTuple):
 def has_identity(value: Any) -> bool:
     """Return whether it matters that two references point to the same object rather than to equal ones."""
     kind = type(value)
-    if kind in IMMUTABLE:
+    if kind in NEVER_COPIED:
         return kind is object
     library = library_of(kind)
     if library == "pandas":
