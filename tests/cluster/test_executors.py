@@ -6,7 +6,7 @@ import os
 import threading
 
 import pytest
-from polling import SOON
+from polling import SOON, until
 
 import agentflow as af
 from agentflow.executors import InlineRunner
@@ -194,6 +194,33 @@ def test_a_runner_of_ones_own_is_used_and_left_open():
         assert cluster.map(square, range(3)).result(timeout=SOON) == [0, 1, 4]
     assert runner.count == 3
     assert not runner.is_closed
+
+
+def test_a_cancelled_call_is_stopped_through_the_released_methods_of_a_users_runner():
+    class Holding:
+        """Never finishes a call."""
+
+        def start(self, key, call, done):
+            calls.append(("start", key))
+
+        def abandon(self, key):
+            calls.append(("abandon", key))
+            return False
+
+        def replace(self, key):
+            calls.append(("replace", key))
+
+        def close(self, timeout_secs):
+            return []
+
+    calls = []
+    with af.Cluster(masters=1, workers=1, executor=Holding()) as cluster:
+        run = cluster.submit(square, 3)
+        until(lambda: calls)
+        run.cancel()
+        until(lambda: len(calls) == 3, lambda: calls)
+        [key] = {key for _, key in calls}
+        assert calls == [("start", key), ("abandon", key), ("replace", key)]
 
 
 def test_inline_tasks_run_on_the_loop_for_looking_at_one_by_hand():

@@ -59,26 +59,26 @@ class BatchFactory:
         """A thread for the orders that only combine stored values."""
 
     def create(self, work: Work) -> RunningBatch:
-        """Return the batch for new work, and change its `runner` if the executor does not take it directly."""
+        """Return the batch for new work, and change its `submits_to` if the executor does not take it directly."""
         first = work.orders[0]
         executor = work.executor
         in_shared_slot = bool(first.slot)
         if in_shared_slot and not work.needs_pool:
-            work.runner = self._shared
+            work.submits_to = self._shared
         if work.is_on_own_threads:
             return self._on_own_threads(work)
         if len(work.orders) == 1 and not in_shared_slot and not self._services.calls.is_user_call(first):
             # The order only combines stored values, which need not leave this process for that.
-            work.runner = self._combining_thread(getattr(executor, "name", "runner"))
+            work.submits_to = self._combining_thread(getattr(executor, "name", "runner"))
             return self._plain_call(work, Location.THREAD)
         if isinstance(executor, ProcessRunner):
             return self.in_process(work, executor)
         if getattr(executor, "in_threads", False):
             return self._plain_call(work, Location.THREAD)
-        if isinstance(work.runner, ExecutorRunner) and work.runner.adapter is not None:
+        if isinstance(work.submits_to, ExecutorRunner) and work.submits_to.adapter is not None:
             from agentflow.execution.engines.engine_batch import EngineBatch
 
-            return EngineBatch(work, self._services, work.runner)
+            return EngineBatch(work, self._services, work.submits_to)
         return self._plain_call(work, Location.EXECUTOR)
 
     def in_process(self, work: Work, processes: ProcessRunner) -> RunningBatch:
@@ -87,7 +87,7 @@ class BatchFactory:
             return ProcessBatch(work, self._services, processes, self._shipper)
 
         def submit(call: BoundCall, ended: Done) -> None:
-            if work.runner is self._shared:
+            if work.submits_to is self._shared:
                 self._shared.start(work.key, call, ended)
             else:
                 run = work.orders[0].run
@@ -104,21 +104,21 @@ class BatchFactory:
 
     def _runs_as_batch(self, work: Work) -> bool:
         # A batch stores each result at once, but one that was computed after a lock was lost must be discarded.
-        return work.runner is not self._shared and not work.orders[0].locks
+        return work.submits_to is not self._shared and not work.orders[0].locks
 
     def _on_own_threads(self, work: Work) -> RunningBatch:
         is_batch = self._runs_as_batch(work)
         # Admission decides when a batch gets a thread, and moves work to the pool of processes.
-        if isinstance(work.runner, ThreadRunner) and (is_batch or work.needs_pool):
-            submit = functools.partial(self._admit, work.runner, work)
+        if isinstance(work.submits_to, ThreadRunner) and (is_batch or work.needs_pool):
+            submit = functools.partial(self._admit, work.submits_to, work)
         else:
-            submit = functools.partial(work.runner.start, work.key)
+            submit = functools.partial(work.submits_to.start, work.key)
         if is_batch:
             return ThreadBatch(work, self._services, submit)
         return SingleAttempt(work, self._services, Location.THREAD, submit, lambda _: OUTSIDE_CALL)
 
     def _plain_call(self, work: Work, location: Location) -> RunningBatch:
-        submit = functools.partial(work.runner.start, work.key)
+        submit = functools.partial(work.submits_to.start, work.key)
         stack = OUTSIDE_CALL if location is Location.THREAD else ON_EXECUTOR
         return SingleAttempt(work, self._services, location, submit, lambda _: stack)
 

@@ -66,7 +66,7 @@ class SingleAttempt:
         if not work.is_wanted:
             # The masters will not store its output, and the next task may reuse its buffer. Refreshing for each
             # task of a cancelled shared slot would take quadratic time.
-            shares_slot = work.runner is not work.executor
+            shares_slot = work.submits_to is not work.executor
             self._services.board.keep(work.key, outcome.stdout, refresh=not shares_slot)
         elif not work.is_on_own_threads:
             self._services.board.tidy()

@@ -117,7 +117,7 @@ class ThreadBatch:
 def _report(work: Work, services: WorkerServices, core_waits: CoreWaitClock, ends: list[Ended]) -> None:
     """Report completions while the batch is still running."""
     work.core_wait_secs = core_waits.lap()
-    services.report(work.published(ends), work)
+    services.report(work.publish(ends), work)
 
 
 def _complete(work: Work, calls: CallRunner, order: Order, outcome: CallOutcome) -> tuple[Ended, bool]:
