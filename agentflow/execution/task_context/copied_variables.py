@@ -61,7 +61,7 @@ def copied_when_unpickled() -> Copied:
 class Variable(NamedTuple):
     """A global, a variable of a closure, a default, an attribute of a class or a module, or the object of a method.
 
-    `key` stays the same for one copy. `name` is that in the code, and is empty for the object of a method.
+    `key` stays the same for one copy. `name` is that in the code, if it has one.
     `is_imported` says that it belongs to an imported module, and not to the notebook or script.
     """
 
@@ -69,6 +69,11 @@ class Variable(NamedTuple):
     name: str
     read: Callable[[], Any]
     is_imported: bool = False
+
+    @property
+    def is_self(self) -> bool:
+        """Whether it is the object of the method that is called. Only that has no name."""
+        return not self.name
 
 
 class CopiedVariables:

@@ -1,8 +1,22 @@
 """Observes whether calls change their copies of the program's variables, and warns that those changes are lost.
 
-The variables of a copy are fingerprinted before a call and compared afterwards: after a function's first call in each process,
-and then at the end of each batch. A variable whose fingerprint is slow is compared only while its function's `TimeAccount`
-allows it, so a write that only a late call makes to it may go unnoticed.
+The variables of a copy are fingerprinted before its first call, and later fingerprints are compared with those. Doing that
+after every call would be too slow. So a *quick* fingerprint is taken at intervals and at the end of each batch, and a *slow*
+one only at the end of a batch, and only while its function's `TimeAccount` allows it.
+
+Suppose that a function uses a short list `seen`, and a long list `table` whose fingerprint takes 20 ms. A process makes
+its calls with one copy, in batches of 0.4 s. The account starts with 30 ms, and gains 4 ms during each batch:
+
+    time     moment                          fingerprints       account afterwards
+    0 s      before the first call           `seen`, `table`    30 ms: these are free
+    0 s      after the first call            `seen`, `table`    30 ms: so are these
+             after a call, every 10 ms       `seen`
+    0.4 s    the first batch ends            `seen`, `table`    10 ms
+    0.8 s    the second batch ends           `seen`, `table`    -6 ms
+    1.2 s    the third batch ends            `seen`             -2 ms
+    1.6 s    the fourth batch ends           `seen`, `table`    -18 ms
+
+A write to `table` in the third batch is found at 1.6 s, and goes unnoticed if the run has no fourth.
 
 The *set-up* of an imported module is meant to happen in each process, and gets no warning. That is a variable with a private
 name, or one that was unset or None and is assigned once, as in `if model is None: model = load()`.
@@ -42,8 +56,11 @@ TIME_SHARE: Final = 0.01
 SAVED_SECS: Final = 0.03
 """The time that they may take at once, at first and after a pause. That covers all calls of a short run."""
 
-PAUSE_SECS: Final = 0.01
-"""How often quick fingerprints are compared within a batch, which may be cut short before its last call."""
+INTERVAL_SECS: Final = 0.01
+"""The time between comparisons within a batch, which may be cut short before its last call."""
+
+REMEMBERED_FUNCTIONS: Final = 256
+"""How many accounts and findings a process keeps. A function that it has forgotten counts as new."""
 
 
 @dataclass(eq=False)
@@ -63,17 +80,29 @@ class Remedies(NamedTuple):
 class TimeAccount:
     """Limits the time of one function's fingerprints, in all its runs: a stream or a loop of maps has many.
 
+    It is a token bucket of seconds, which holds up to `SAVED_SECS` and gains `TIME_SHARE` each second. The time of a
+    fingerprint is known only afterwards, so one is allowed whenever the balance is not negative, and may overdraw it.
+
     Any thread may use it; a lost update only allows one more fingerprint.
 
     Attributes
     ----------
     is_new : bool
         Whether no call has been watched yet.
+
+    Examples
+    --------
+    >>> account = TimeAccount()
+    >>> account.charge("table", secs=0.02, now=0.4)
+    >>> account.charge("table", secs=0.02, now=0.8)
+    >>> account.allows("table", now=1.2), account.allows("seen", now=1.2), account.allows("table", now=1.6)
+    (False, True, True)
     """
 
     def __init__(self) -> None:
         self.is_new = True
-        self._free_at = -math.inf
+        self._zero_at = -math.inf
+        """The time at which the balance was or will be zero. The balance follows from it, so a charge is one assignment."""
         self._slow: set[str] = set()
 
     def is_quick(self, name: str) -> bool:
@@ -82,21 +111,21 @@ class TimeAccount:
 
     def allows(self, name: str, now: float) -> bool:
         """Return whether there is time for the fingerprint of a variable."""
-        return self.is_quick(name) or now >= self._free_at
+        return self.is_quick(name) or now >= self._zero_at
 
-    def note_slow(self, name: str, secs: float, now: float) -> None:
-        """Record the time of a slow fingerprint."""
+    def charge(self, name: str, secs: float, now: float) -> None:
+        """Deduct the time of a slow fingerprint. Its variable counts as slow from now on."""
         self._slow.add(name)
-        saved_since = now - SAVED_SECS / TIME_SHARE
-        self._free_at = max(self._free_at, saved_since) + secs / TIME_SHARE
+        zero_at_if_full = now - SAVED_SECS / TIME_SHARE
+        self._zero_at = max(self._zero_at, zero_at_if_full) + secs / TIME_SHARE
 
 
-@functools.lru_cache(256)
+@functools.lru_cache(REMEMBERED_FUNCTIONS)
 def _findings_of(_run: Hashable, _function: object) -> _Findings:
     return _Findings()
 
 
-@functools.lru_cache(256)
+@functools.lru_cache(REMEMBERED_FUNCTIONS)
 def _account_of(_function: object) -> TimeAccount:
     return TimeAccount()
 
@@ -104,9 +133,9 @@ def _account_of(_function: object) -> TimeAccount:
 class _Before(NamedTuple):
     """A variable before the calls."""
 
-    digest: CopyDigest
+    fingerprint: CopyDigest
     is_unset: bool
-    loaded_id: int | None = None
+    set_up_id: int | None = None
     """The `id` of the value with which a call has since set it up."""
 
 
@@ -150,62 +179,74 @@ class CopyWatch:
         has_more_to_find = not self._findings.has_warned
         variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
         self._variables = [variable for variable in variables if not _is_private_set_up(variable)]
-        self._digests = _digests_of(self.callee, run) if self._variables else {}
-        self._is_first = self._account.is_new
-        self._begun: set[VariableKey] = set()
-        """The variables whose first fingerprint this batch has paid for, and which it therefore compares in any case."""
+        self._before = _digests_of(self.callee, run) if self._variables else {}
+        self._is_first_call = self._account.is_new
+        """Whether the function's first call in this process is yet to be compared."""
+        self._first_taken_here: set[VariableKey] = set()
+        """The variables whose first fingerprint this batch has taken."""
         self.due_at = math.inf
         """The time on the monotonic clock from which `compare` should follow any call."""
         if self._variables:
             self._begin()
 
     def _begin(self) -> None:
+        """Take the first fingerprints that earlier batches have not taken, as far as the account allows."""
         self._account.is_new = False
         for variable in self._variables:
-            if variable.key not in self._digests and self._account.allows(variable.name, time.monotonic()):
-                self._digests.setdefault(variable.key, _Before(self._digest(variable), _is_unset(variable)))
-                self._begun.add(variable.key)
-        self.due_at = -math.inf if self._is_first else time.monotonic() + PAUSE_SECS
+            if variable.key not in self._before and self._account.allows(variable.name, time.monotonic()):
+                self._before.setdefault(variable.key, _Before(self._digest(variable), _is_unset(variable)))
+                self._first_taken_here.add(variable.key)
+        self.due_at = -math.inf if self._is_first_call else time.monotonic() + INTERVAL_SECS
 
     def compare(self, result: Any, remedies: Remedies, *, is_last: bool) -> None:
         """Warn if the calls so far have changed a variable. `is_last` says that no call of the batch follows."""
         if not self._variables:
             return
         # A method that returns its object, as `fit` does, loses nothing.
-        watched = [variable for variable in self._variables if variable.name or variable.read() is not result]
+        watched = [each for each in self._variables if not (each.is_self and each.read() is result)]
         changed = [each for each in watched if self._is_due(each, is_last) and self._has_changed(each)]
         self._variables = [variable for variable in watched if variable not in changed]
-        self._is_first = False
-        self.due_at = time.monotonic() + PAUSE_SECS
+        self._is_first_call = False
+        self.due_at = time.monotonic() + INTERVAL_SECS
         if changed and not self._findings.has_warned:
             self._findings.has_warned = True
             show_in_task(warning_at(self.callee, self._warning_text(changed, remedies), CHANGED_COPY))
 
     def _is_due(self, variable: Variable, is_last: bool) -> bool:
-        if variable.key not in self._digests:
+        if variable.key not in self._before:  # the account has not allowed its first fingerprint
             return False
-        if is_last:
-            return variable.key in self._begun or self._account.allows(variable.name, time.monotonic())
-        return self._is_first or self._account.is_quick(variable.name)
+        if not is_last:
+            return self._is_first_call or self._account.is_quick(variable.name)
+        if variable.key in self._first_taken_here:  # that would be wasted if the copy got no other batch
+            return True
+        return self._account.allows(variable.name, time.monotonic())
 
     def _has_changed(self, variable: Variable) -> bool:
-        before, was_unset, loaded_id = self._digests[variable.key]
-        if was_unset and variable.is_imported:
-            if loaded_id is None and not _is_unset(variable):
-                self._digests[variable.key] = _Before(before, was_unset, id(variable.read()))
-            return loaded_id not in (None, id(variable.read()))
-        if before.is_large and variable.key in self._begun and self._is_written_by_code(variable):
+        before = self._before[variable.key]
+        if before.is_unset and variable.is_imported:
+            return self._is_assigned_after_set_up(variable, before)
+        # The fingerprint of a large value leaves a part out, so the copy's first batch also examines the code.
+        is_new_and_large = before.fingerprint.is_large and variable.key in self._first_taken_here
+        if is_new_and_large and self._is_written_by_code(variable):
             return True
         after = self._digest(variable)
         # Some objects change whenever their state is read, which says nothing about the calls.
-        return after.digest != before.digest and after.digest == self._digest(variable).digest
+        return after.digest != before.fingerprint.digest and after.digest == self._digest(variable).digest
+
+    def _is_assigned_after_set_up(self, variable: Variable, before: _Before) -> bool:
+        """Return whether a variable has another value than its set-up, which is the first that it is seen to have."""
+        if before.set_up_id is not None:
+            return id(variable.read()) != before.set_up_id
+        if not _is_unset(variable):
+            self._before[variable.key] = before._replace(set_up_id=id(variable.read()))
+        return False
 
     def _digest(self, variable: Variable) -> CopyDigest:
         began = time.thread_time()
         digest = digest_of_copy(variable.read())
         if not digest.is_quick:
-            secs = 0.0 if self._is_first else time.thread_time() - began
-            self._account.note_slow(variable.name, secs, time.monotonic())
+            secs = 0.0 if self._is_first_call else time.thread_time() - began
+            self._account.charge(variable.name, secs, time.monotonic())
         return digest
 
     def _is_written_by_code(self, variable: Variable) -> bool:
@@ -223,7 +264,7 @@ class CopyWatch:
             advice = (
                 ", and the copies of a seeded generator draw the same numbers. Pass each call its own seed"
             )
-        elif all(self._digests[each.key].is_unset and each.name in read for each in changed):
+        elif all(self._before[each.key].is_unset and each.name in read for each in changed):
             advice = (
                 ". Return what you want to keep, or use @af.once_per_process for what is loaded on first use"
             )
@@ -267,13 +308,14 @@ def _is_counter(variable: Variable, read: set[str]) -> bool:
 def _without_those_of(
     initializer: Initializer | None, reached: CopiedVariables, copied: Copied
 ) -> list[Variable]:
+    """Return the variables that a callable reaches, except those with a name that the initializer uses."""
     set_up = initializer.call if initializer and reached.variables else None
     of_process = {each.name for each in CopiedVariables(set_up.func, (), copied).variables} if set_up else ()
     return [each for each in reached.variables if each.name not in of_process]
 
 
 def _described(variable: Variable) -> str:
-    return f"`{variable.name}`" if variable.name else f"its {type(variable.read()).__name__} object"
+    return f"its {type(variable.read()).__name__} object" if variable.is_self else f"`{variable.name}`"
 
 
 def _digests_of(callee: Any, run: Hashable) -> dict[VariableKey, _Before]:

@@ -263,7 +263,7 @@ def test_slow_fingerprints_take_their_share_of_the_time_and_quick_ones_go_on():
     for step in range(100_000):  # a batch ends every millisecond
         now = step / 1000
         if account.allows("slow", now):
-            account.note_slow("slow", 0.005, now)
+            account.charge("slow", 0.005, now)
             spent_secs += 0.005
         assert account.allows("quick", now)
     assert 0.005 < spent_secs / 100 < 0.02
