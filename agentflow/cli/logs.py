@@ -15,6 +15,7 @@ from agentflow.cli.operate import with_cluster
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.runs import RunState
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import NoSuchTask
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.tables.rows import final_output
@@ -94,9 +95,7 @@ class _Reader:
         return list(self._outputs(run)), run.done
 
     def _is_wanted(self, task: TaskId) -> bool:
-        return (
-            self._task is None or task == self._task or task.startswith((f"{self._task}/", f"{self._task}["))
-        )
+        return self._task is None or ParsedId(task).is_within(self._task)
 
     def _outputs(self, run: RunState) -> Iterator[_Output]:
         telemetry = self._backend.telemetry()

@@ -16,6 +16,7 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, batch_sizes_in
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.ids import TaskId
@@ -29,7 +30,7 @@ def passed_batch_size(flow: Workflow, ids: Sequence[TaskId], stems: Iterable[Tas
         # Without a positional item it is the row of a table or a grid, and the size may be one of its columns.
         if size is None or size < 2 or not call.args or stem in batch_sizes_in(flow):
             continue
-        rows = (task for task in ids if task.startswith(f"{stem}["))
+        rows = (task for task in ids if ParsedId(task).is_in_map(stem))
         if _may_be_rows(call, len(list(islice(rows, size + 1))), size):
             return (
                 f"batch_size={size} was passed on to {name_of(call.fn)}, and each call had one item. If it can take "
@@ -44,7 +45,7 @@ def _first_calls(flow: Workflow, stems: Iterable[TaskId]) -> Iterator[tuple[Task
     for stem in filter(flow.maps.__contains__, stems):
         handle = flow.maps[stem]
         if type(calls) is not CallColumns:
-            if call := flow.calls.get(f"{stem}[0]" if handle.static else stem):
+            if call := flow.calls.get(item_id(stem, 0) if handle.static else stem):
                 yield stem, call
         elif len(calls) and len(handle) and len(calls.columns) == 1:
             yield stem, replace(calls.shared, args=(calls.columns[0][0],))

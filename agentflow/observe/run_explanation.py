@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run, diagnose_task, snapshot_of
 from agentflow.observe.explaining import Explanation, Finding
@@ -54,7 +54,7 @@ def _state(run: RunFacts, status: RunStatus, ends: tuple[TaskId, ...]) -> tuple[
     if len(ends) == 1 and ends[0] in status.ids:
         findings = diagnose_task(run.backend, run.id, ends[0]).findings
         # The user wrote a map, and knows of no task that joins its chunks.
-        has_joined = ends[0].endswith(JOINED_SUFFIX) and findings[0].cause == "completed"
+        has_joined = ParsedId(ends[0]).is_joiner and findings[0].cause == "completed"
         return (Finding("completed", "", findings[0].facts),) if has_joined else findings
     if not status.verdict.text:
         return (

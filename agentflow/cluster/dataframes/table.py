@@ -15,11 +15,11 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import Call, MapHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids
+from agentflow.core.scheduling.task_ids import expander_id, joiner_id
 from agentflow.errors import AgentflowError
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.batches import JOINED_SUFFIX, InBatches, ItemResult, outcomes_in
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.execution.submission.batches import InBatches, ItemResult, outcomes_in
 from agentflow.ids import TaskId
 from agentflow.objects.base import UNREAD
 from agentflow.objects.copying import CopyContext
@@ -81,12 +81,12 @@ class _RowReader:
     def of_map(self, handle: MapHandle) -> tuple[pd.DataFrame, _Outcomes]:
         """Return a row for each item of a map over existing items, which may be in chunks."""
         tasks, rows = item_ids(handle), self._run.flow.rows.get(handle.id)
-        is_chunked = len(tasks) < len(self._run.ids) and handle.id + JOINED_SUFFIX in self._run.position
+        is_chunked = len(tasks) < len(self._run.ids) and joiner_id(handle.id) in self._run.position
         has_inputs = rows is not None and (len(rows.columns) > 0 or self._run.flow.row_layout is not None)
         calls = self._calls(tasks) if is_chunked or not has_inputs else []
         if not is_chunked:
             outcomes = self._outcomes(tasks)
-        elif (joined := self._outcome(handle.id + JOINED_SUFFIX)[0]) is not None:
+        elif (joined := self._outcome(joiner_id(handle.id))[0]) is not None:
             outcomes = list(joined), [None] * len(joined)
         elif calls or not tasks:
             sizes = [len(call.args[0]) for call in calls]
@@ -109,7 +109,7 @@ class _RowReader:
         outcomes: _Outcomes = (
             self._outcomes(tasks) if gathered is None else (gathered, [None] * len(gathered))
         )
-        items, call = self._outcome(task + ITEMS_SUFFIX)[0], self._run.flow.calls.get(task)
+        items, call = self._outcome(expander_id(task))[0], self._run.flow.calls.get(task)
         if items is None:  # the items followed those of another map one by one, and were never listed
             items = self._outcome(self._run.flow.expansions[task].id)[0]
         are_known = isinstance(items, list) and len(items) == len(outcomes[0])

@@ -31,12 +31,12 @@ from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.unchanged import has_other_code
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.ids import CLIENT, AttemptId, RunId
@@ -301,7 +301,7 @@ class _Restoration:
         run, table = self._run, self._calls.table(order)
         if order.payload != run.key or not run.backend.deployment.holds_nodes:
             return ""
-        task, call = table.name_at(order.call).removesuffix(ITEMS_SUFFIX), table.calls[order.call]
+        task, call = ParsedId(table.name_at(order.call)).without_expander, table.calls[order.call]
         if call is None or not has_other_code(run.marks, task, call, self._fingerprinter):
             return ""
         return f"a function, variable or random generator that {order.id!r} uses has changed since it was submitted"

@@ -21,6 +21,7 @@ from agentflow._util.text import a_kind, shorten
 from agentflow.cluster.integrations.dask_futures import DaskClients
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import item_id
 from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Refused
 from agentflow.execution.engines.dask_tasks import DaskCall, DaskData, DaskNode
@@ -76,7 +77,7 @@ def translate(
         is_shuffle = steps.makes_folder or not shuffle_folders.isdisjoint(inputs)
         host = socket.gethostname() if is_shuffle else ""
         call = DaskNode(node, tuple(steps.inputs), host, writes_netcdf, steps.parts(), steps.data_bytes)
-        handle = made[key] = flow.add(calls(name), call, *inputs, id=f"{name}[{counts[name]}]")
+        handle = made[key] = flow.add(calls(name), call, *inputs, id=item_id(name, counts[name]))
         counts[name] += 1
         if steps.makes_folder:
             shuffle_folders.add(handle)

@@ -23,6 +23,7 @@ from agentflow.cluster.streams.feeder import Batch, Feeder
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import item_id
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.joblib_calls import (
     CallBatch,
@@ -356,7 +357,7 @@ def _flow_of(tasks: list[_Task], plan: Plan, at_once: int) -> Workflow:
             functions[kind] = JoblibTask(fn, level=plan.level, at_once=at_once, sklearn=first.sklearn)
         if len(calls) > 1:
             fn, args, kwargs = CallBatch.run, (CallBatch.of(calls),), {}
-        handle = flow.add(functions[kind], fn, *args, id=f"{name}[{first.number}]", kwargs=kwargs)
+        handle = flow.add(functions[kind], fn, *args, id=item_id(name, first.number), kwargs=kwargs)
         for setting, value in plan.settings.items():
             setattr(handle.node, setting, value)
     return flow

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from agentflow.cluster.run_check.survey import Survey
 from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import AgentflowError
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.lookup import find_entries
@@ -16,7 +17,6 @@ from agentflow.execution.cache.serving import checks_of
 from agentflow.execution.cache.unchanged import has_same_code, marks_of
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.submission.arguments import unwrapped
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.definitions import definitions_in, edited_names
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.executors.interpreter_settings import TIME_ZONE, InterpreterSettings
@@ -124,7 +124,7 @@ class Changes:
         if not is_submitted:
             maker = self._survey.maker_of(task)
             return Change(is_certain=False) if maker is None else self._of_code(maker)
-        name = table.name_at(order.call).removesuffix(ITEMS_SUFFIX)
+        name = ParsedId(table.name_at(order.call)).without_expander
         is_same = has_same_code(run.marks, name, call, self._fingerprinter)
         if is_same is False:
             return Change(

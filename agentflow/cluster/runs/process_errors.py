@@ -15,10 +15,10 @@ from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.placement.locations import Launch, Location
 from agentflow.execution.submission.batches import failed_item, outcomes_in
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
 
 ENOUGH_FAILURES: Final = 3
 """While a run lasts, fewer failures without a success may be bad inputs that happen to come first."""
@@ -144,7 +144,7 @@ def _submitted_tasks(run: RunProgress, placements: Sequence[FunctionPlacement]) 
         if run.placements is None or placement not in run.placements.own:
             continue
         for at in placement.positions:
-            name = run.ids[at].removesuffix(ITEMS_SUFFIX)
+            name = ParsedId(run.ids[at]).without_expander
             yield from items_of_dynamic_map(run, name) if name in run.flow.expansions else (at,)
 
 

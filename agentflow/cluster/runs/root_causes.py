@@ -12,7 +12,7 @@ from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.execution.submission.batches import JOINED_SUFFIX
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.ids import RunId, TaskId
 
 
@@ -44,9 +44,9 @@ class RootCauses:
         cause = next((task for task in inputs if recorded_root(run, task) == root), None)
         if cause is None:  # the task belongs to a returned workflow, or has returned one
             return root
-        whole = _map_of(run.ids[cause])
+        whole = ParsedId(run.ids[cause]).stem  # a placeholder for an item has one too
         for task in inputs[: inputs.index(cause)] if whole else ():
-            if _map_of(run.ids[task]) == whole:
+            if ParsedId(run.ids[task]).stem == whole:
                 self._await_settled(run, task)
                 if run.states[task] == StateCode.FAILED or task in run.roots:
                     return task
@@ -58,13 +58,8 @@ def _inputs_of(run: RunProgress, task: TaskId) -> Sequence[int]:
     flow, position = run.flow, run.position
     if task in flow.expansions:
         return items_of_dynamic_map(run, task)
-    chunks = flow.maps.get(task.removesuffix(JOINED_SUFFIX))
+    chunks = flow.maps.get(ParsedId(task).without_joiner)
     if chunks is not None and chunks.static:
         return run.find_all(item_ids(chunks))
     dependencies = flow.tasks[task].dependencies if task in flow.tasks else ()
     return [position[task] for task in dependencies if task in position]  # the workflow may have grown since
-
-
-def _map_of(task: TaskId) -> str:
-    """Return the id of the map of an item, or of a placeholder for one; empty for any other task."""
-    return task.rpartition("[")[0]

@@ -13,8 +13,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import MapHandle
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.execution.submission.batches import JOINED_SUFFIX
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
 from agentflow.ids import TaskId
 
 
@@ -49,16 +48,16 @@ def _items_among(run: RunProgress, tasks: Sequence[int]) -> Sequence[int]:
         ):
             # It never got its items, which must not look like an empty map.
             return [at for at in tasks if at == whole]
-        return [at for at in tasks if ids[at].removeprefix(f"{handle.id}[").removesuffix("]").isdigit()]
+        return [at for at in tasks if ParsedId(ids[at]).is_item_of(handle.id)]
     if not (flow.sources or flow.expansions):
         return tasks
-    listings = {task + ITEMS_SUFFIX for task in flow.expansions}
+    listings = {expander_id(task) for task in flow.expansions}
     return [at for at in tasks if ids[at] not in flow.sources and ids[at] not in listings]
 
 
 def items_of_dynamic_map(run: RunProgress, task: TaskId) -> list[int]:
     """Return the positions of the items that a map over another task's result has so far, in order."""
-    names = itertools.takewhile(run.position.__contains__, (f"{task}[{at}]" for at in itertools.count()))
+    names = itertools.takewhile(run.position.__contains__, (item_id(task, at) for at in itertools.count()))
     return [at for at in map(run.find, names) if at not in run.retired]
 
 
@@ -75,7 +74,7 @@ def only_map(run: RunProgress) -> MapHandle | None:
 def final_map(run: RunProgress) -> MapHandle | None:
     """Return the map whose list of results is the result of the run, if there is one."""
     maps, ends = run.flow.maps, run.ends
-    return maps.get(ends[0], maps.get(ends[0].removesuffix(JOINED_SUFFIX))) if len(ends) == 1 else None
+    return maps.get(ends[0], maps.get(ParsedId(ends[0]).without_joiner)) if len(ends) == 1 else None
 
 
 def is_in_chunks(run: RunProgress) -> bool:

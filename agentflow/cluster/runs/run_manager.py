@@ -59,6 +59,7 @@ from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.scheduling.task_ids import expander_id
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
 from agentflow.errors import (
@@ -89,7 +90,7 @@ from agentflow.execution.engines.future_arguments import future_types
 from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, compile_flow, two_of_each
+from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
 from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in
 from agentflow.execution.submission.lost_writes import LostWrites
@@ -400,7 +401,7 @@ class RunManager:
         if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
             mark_futures(table)
         if items := found.reused.items:
-            table.reused = ReusedItems({table.position[task + ITEMS_SUFFIX]: items[task] for task in items})
+            table.reused = ReusedItems({table.position[expander_id(task)]: items[task] for task in items})
         if request.plan is not None:
             table.cache = request.plan.keys
             # A result reaches the cache only if it is stored.

@@ -25,6 +25,7 @@ from agentflow.core.control.commands import SubmitRun, Tick
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import MapHandle, Workflow
+from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
 from agentflow.execution.submission.compile import CallTable, task_id_of
 from agentflow.execution.submission.stored_flow import unpack_flow
@@ -273,8 +274,8 @@ def _run_without_calls(state: RunState, manager: RunManager) -> Run:
     flow = Workflow(state.name, zip(ids, dependencies, strict=True))
     flow.origin = state.origin
     # The masters know a map only by the ids of its tasks: `name[0]`, `name[1]` and so on.
-    for name in [task.removesuffix("[0]") for task in ids if task.endswith("[0]")]:
-        if name not in flow:
-            items = takewhile(flow.__contains__, (f"{name}[{index}]" for index in range(len(ids))))
+    for name in [task.stem for task in map(ParsedId, ids) if task.is_item_at(0)]:
+        if name is not None and name not in flow:
+            items = takewhile(flow.__contains__, (item_id(name, index) for index in range(len(ids))))
             flow.maps[name] = MapHandle(flow, name, list(items))
     return Run(state.id, flow, tuple(ids), state.key, manager, tuple(map(task_id_of, flow.ends())))

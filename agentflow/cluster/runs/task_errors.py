@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
@@ -16,8 +15,9 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in
+from agentflow.core.scheduling.task_ids import ParsedId, item_id, joiner_id
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
-from agentflow.execution.submission.batches import JOINED_SUFFIX, failed_item
+from agentflow.execution.submission.batches import failed_item
 from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised, error_from_report
 from agentflow.ids import AttemptId, RunId, TaskId
@@ -28,7 +28,6 @@ from agentflow.serialization.own_type import with_own_type
 
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
-_TASK_OF_MAP: Final = re.compile(r"(.*)\[(\d+)\]")
 
 _MAY_BE_OF_BATCH: Final = (
     "A neighbouring item has the same error. With batch_size=, the items of a call can fail together, so this one may not "
@@ -80,7 +79,7 @@ class TaskErrors:
             )
         failure = self.of_failed(root)
         function, item = self.subject(root, failure.__cause__)
-        if name == function + JOINED_SUFFIX:  # the user wrote one map, and knows of no task that joins chunks
+        if name == joiner_id(function):  # the user wrote one map, and knows of no task that joins chunks
             message = str(failure)
         elif cause in run.flow.sources:  # nor of the task that stands for the result of another run
             message = f"{name!r} of {run.id} never ran: {failure}"
@@ -130,7 +129,8 @@ class TaskErrors:
             error.add_note(note)
         if origin is run and self._may_be_of_batch(at):
             error.add_note(_MAY_BE_OF_BATCH)
-        if origin is run and (note := passed_batch_size(run.flow, run.ids, [run.ids[at].rpartition("[")[0]])):
+        stem = ParsedId(run.ids[at]).stem if origin is run else None
+        if stem and (note := passed_batch_size(run.flow, run.ids, [stem])):
             error.add_note(note)
         error.__cause__ = cause
         return error
@@ -138,7 +138,7 @@ class TaskErrors:
     def _may_be_of_batch(self, at: int) -> bool:
         """Return whether a row may have failed together with others. Only the masters know which shared its call."""
         run = self._run
-        if at not in run.errors or run.ids[at].rpartition("[")[0] not in batch_sizes_in(run.flow):
+        if at not in run.errors or ParsedId(run.ids[at]).stem not in batch_sizes_in(run.flow):
             return False
         neighbours = filter(None, map(run.errors.get, (at - 1, at + 1)))
         return reason_of(run.errors[at]) in map(reason_of, neighbours)
@@ -172,15 +172,15 @@ class TaskErrors:
     def subject(self, at: int, raised: BaseException | None) -> tuple[str, str]:
         """Return the name of a failed task, and the words for its item if that name does not identify it."""
         run, name = self._run, self._run.ids[at]
-        found = _TASK_OF_MAP.fullmatch(name)
-        if found is None:
+        parsed = ParsedId(name)
+        whole, number = parsed.stem, parsed.index
+        if whole is None or number is None:
             return name, ""
-        whole, number = found[1], int(found[2])
         if self._first_item is not None:
             return whole, f" at item {self._first_item + number}"
-        if whole + JOINED_SUFFIX not in run.position:
+        if joiner_id(whole) not in run.position:
             return name, f" at {self._item(whole, number)}" if whole in run.flow.rows else ""
-        chunks = [call.args[0] for call in self._source.submitted_calls(run, [f"{whole}[0]", name])]
+        chunks = [call.args[0] for call in self._source.submitted_calls(run, [item_id(whole, 0), name])]
         if not chunks:  # the calls were freed
             return whole, ""
         first, offset = number * len(chunks[0]), failed_item(raised)

@@ -22,6 +22,7 @@ from agentflow.cluster.submitting.handle_checks import handle_in
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.calls import code_digest
@@ -32,7 +33,7 @@ from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_find
 from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_computed_again
 from agentflow.execution.cache.unstored import is_intended
 from agentflow.execution.cache.values import CachedValue, receipt_of
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable, Keep, kept_tasks
+from agentflow.execution.submission.compile import CallTable, Keep, kept_tasks
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
 
@@ -263,14 +264,14 @@ class _Results:
 
     def of_items(self, task: TaskId, holds: Callable[[TaskId], bool]) -> tuple[dict[bytes, AttemptId], bool]:
         """Return the valid results of a dynamic map by the keys of their items, and whether that is all of them."""
-        listed = self._made.get(task + ITEMS_SUFFIX, -1)
+        listed = self._made.get(expander_id(task), -1)
         items = self._items(listed)
         # Under another trigger rule, the calls may have lacked some of their inputs.
         if not isinstance(items, list) or self._run.flow.tasks[task].when is not TriggerRule.ALL_SUCCESS:
             return {}, False
         found = {}
         for at, key in enumerate(item_keys(items)):
-            attempt = self._made.get(name := f"{task}[{at}]", -1)
+            attempt = self._made.get(name := item_id(task, at), -1)
             # A result that is older than the list may be that of another item.
             if key and attempt > listed and name not in self._tables.with_effects and holds(name):
                 found[key] = attempt
@@ -316,7 +317,7 @@ def tables_of(run: RunState | None) -> RunTables:
             if task in run.uncached:
                 with_effects.add(run.ids[outer])
             outer = caller_of.get(outer)
-    uncached = {run.ids[task].removesuffix(ITEMS_SUFFIX) for task in run.uncached}
+    uncached = {ParsedId(run.ids[task]).without_expander for task in run.uncached}
     return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects, uncached)
 
 

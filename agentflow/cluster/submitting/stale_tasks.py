@@ -19,7 +19,8 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.definitions import (
     Definitions,
     definitions_in,
@@ -92,7 +93,7 @@ def find_edits(
             edits.append(Edit(name, tasks or list(calls), [], old))
         elif tasks:
             # The task that lists a map's items has their call, but does not make it.
-            callers = [at for at in tasks if not run.ids[at].endswith(ITEMS_SUFFIX)]
+            callers = [at for at in tasks if not ParsedId(run.ids[at]).is_expander]
             edits.append(Edit(name, tasks, callers, old))
         elif any(planners[task] in old for task in users[name]):
             unused.append(name)

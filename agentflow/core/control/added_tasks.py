@@ -30,6 +30,7 @@ from agentflow.core.control.runs import (
     extended,
     owned,
 )
+from agentflow.core.scheduling.task_ids import child_id, item_id, retried_id
 from agentflow.ids import AttemptId, TaskId
 
 
@@ -190,7 +191,7 @@ def _append_items(
     """Add a map's items from index `start` on, given each one's dependencies, number of unsettled dependencies and ordinal."""
     gather, first, count = run.gather_of[expander], len(run.ids), len(needs)
     stem = run.ids[gather]
-    added = _extend(run, [f"{stem}[{start + i}]" for i in range(count)], needs)
+    added = _extend(run, [item_id(stem, at) for at in range(start, start + count)], needs)
     run.option_of = extended(run.option_of, [run.item_options[expander]] * count)
     run.waiting.extend(waiting)
     _extend_order(run, first, ordinals)
@@ -233,8 +234,8 @@ def graft(run: RunState, task: int, attempt: AttemptId, grown: Grown) -> tuple[l
     stem, base = run.ids[task], len(run.ids)
     # The retired tasks keep their ids, so the new ones get ids such as "plan#3/load".
     if task in run.former_grafts:
-        stem = f"{stem}#{run.tries[task]}"
-    ids = [f"{stem}/{each}" for each in grown.ids]
+        stem = retried_id(stem, run.tries[task])
+    ids = [child_id(stem, each) for each in grown.ids]
     clash = set(ids).intersection(run.ids)
     if clash:
         return [], f"{stem!r} returned a workflow, but a task {min(clash)!r} already exists"

@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import Any
 
 from agentflow.core.scheduling.handles import Call
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.ids import TaskId
 
 
@@ -87,8 +88,8 @@ class ItemPositions(Mapping[TaskId, int]):
         self._ids = ids
 
     def __getitem__(self, task: TaskId) -> int:
-        digits = task[task.rfind("[") + 1 : -1]
-        if digits.isdecimal() and (at := int(digits)) < len(self._ids) and self._ids[at] == task:
+        at = ParsedId(task).index
+        if at is not None and at < len(self._ids) and self._ids[at] == task:
             return at
         raise KeyError(task)
 

@@ -41,6 +41,8 @@ from agentflow.core.scheduling.argument_search import (
 )
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.suggestions import OF_HANDLE
+from agentflow.core.scheduling.task_ids import counted_id, part_id
+from agentflow.core.scheduling.task_ids import item_position as item_position
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.core.values.plain_data import CONTAINERS, PlainScan
 from agentflow.errors import InvalidConfig
@@ -235,9 +237,9 @@ class TaskHandle(Ordered, SuggestsNames, Generic[Result_co]):
         >>> Workflow("parts").add(divmod, 7, 2)[0]
         <TaskHandle 'divmod[0]' of 'parts'>
         """
-        flow, stem = self.flow, f"{self.id}[{brief(key)}]"
+        flow, stem = self.flow, part_id(self.id, brief(key))
         for count in itertools.count(1):
-            task = stem if count == 1 else f"{stem}-{count}"
+            task = counted_id(stem, count)
             if task not in flow and task not in flow.maps:
                 break
             if self._has_part(task, key):
@@ -371,11 +373,6 @@ class MapHandle(Ordered, SuggestsNames, Generic[Result_co]):
     def __repr__(self) -> str:
         what = f"{len(self._items)} tasks" if self.source is None else f"over {self.source.id!r}"
         return f"<MapHandle {self.id!r} of {self.flow.name!r}: {what}>"
-
-
-def item_position(task: TaskId) -> int:
-    """Return the position of an item in its map, given the id of its task."""
-    return int(task[task.rfind("[") + 1 : -1])
 
 
 def item_ids(handle: MapHandle) -> tuple[TaskId, ...]:

@@ -31,6 +31,8 @@ _JOINER_SUFFIX: Final = "/all"
 _INDEX_DIGITS_MAX: Final = 640
 """`int` may be configured to reject longer numbers."""
 
+_TAILS: Final = [f"{at:02}]" for at in range(100)]
+
 
 class ParsedId(msgspec.Struct, frozen=True, gc=False):
     """The parts of a task id. Any string is accepted.
@@ -68,6 +70,11 @@ class ParsedId(msgspec.Struct, frozen=True, gc=False):
         return None
 
     @property
+    def ends_with_bracket(self) -> bool:
+        """Whether the id is like that of an item, or of a part of a result."""
+        return self.id.endswith("]")
+
+    @property
     def is_expander(self) -> bool:
         """Whether the id is like that of a task that lists the items of a dynamic map."""
         return self.id.endswith(_EXPANDER_SUFFIX)
@@ -92,6 +99,33 @@ class ParsedId(msgspec.Struct, frozen=True, gc=False):
         """What follows the last slash, which leaves out the tasks that returned this one's workflow."""
         return self.id.rpartition("/")[2]
 
+    @property
+    def name_with_parent(self) -> str:
+        """The last two names: `clean/items` for `plan/clean/items`."""
+        return "/".join(self.id.split("/")[-2:])
+
+    @property
+    def source(self) -> tuple[RunId, TaskId]:
+        """The run and the task that this one stands for, if it is a source."""
+        run, _, task = self.id.partition("/")
+        return run, task
+
+    def is_item_of(self, stem: TaskId) -> bool:
+        """Return whether the id has this stem and an index."""
+        return self.stem == stem and self.index is not None
+
+    def is_item_at(self, index: int) -> bool:
+        """Return whether `item_id` writes this id for that index of some map. It never writes `day[07]`."""
+        return self.id.endswith(f"[{index}]")
+
+    def is_in_map(self, stem: TaskId) -> bool:
+        """Return whether the id is that of an item of a map, or derives from one."""
+        return self.id.startswith(f"{stem}[")
+
+    def is_within(self, task: TaskId) -> bool:
+        """Return whether the id is that of a task, or derives from it through a slash or a bracket."""
+        return self.id == task or self.id.startswith((f"{task}/", f"{task}["))
+
 
 def item_position(task: TaskId) -> int:
     """Return `ParsedId(task).index` of a task that is known to be an item. It is faster, because it checks nothing."""
@@ -101,6 +135,15 @@ def item_position(task: TaskId) -> int:
 def item_id(stem: TaskId, index: int) -> TaskId:
     """Return the id of an item of a map."""
     return f"{stem}[{index}]"
+
+
+def numbered_ids(stem: TaskId, size: int) -> tuple[TaskId, ...]:
+    """Return the ids of a map's items. Joining hundreds and remainders is faster than formatting each number."""
+    ids = [item_id(stem, at) for at in range(min(size, 100))]
+    heads = [f"{stem}[{hundreds}" for hundreds in range(1, size // 100 + 1)]
+    ids += [head + tail for head in heads for tail in _TAILS]
+    del ids[size:]
+    return tuple(ids)
 
 
 def part_id(task: TaskId, key: str) -> TaskId:
@@ -126,6 +169,11 @@ def joiner_id(stem: TaskId) -> TaskId:
 def child_id(parent: TaskId, task: TaskId) -> TaskId:
     """Return the id that a task of a returned workflow has in the run."""
     return f"{parent}/{task}"
+
+
+def retried_id(parent: TaskId, tries: int) -> TaskId:
+    """Return what stands for a task in the ids of its children, if those of an earlier attempt have taken its id."""
+    return f"{parent}#{tries}"
 
 
 def source_id(run: RunId, task: TaskId) -> TaskId:

@@ -29,7 +29,6 @@ from agentflow._util.short_tracebacks import errors_end_at_caller
 from agentflow._util.suggestions import SuggestsNames
 from agentflow._util.system.garbage import gc_paused
 from agentflow._util.views import Viewable
-from agentflow.core.control.ranges import numbered_ids
 from agentflow.core.origin import Origin
 from agentflow.core.scheduling import batch_sizes, formats
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
@@ -48,12 +47,12 @@ from agentflow.core.scheduling.handles import (
     arguments_of,
     find_handles,
     item_ids,
-    item_position,
     replace_outputs,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
+from agentflow.core.scheduling.task_ids import counted_id, item_position, numbered_ids, source_id
 from agentflow.core.scheduling.task_options import (
     OPTIONS,
     GivenOptions,
@@ -1009,7 +1008,7 @@ class Workflow(Viewable, SuggestsNames):
 
     def _source(self, output: RunOutput) -> TaskHandle:
         """Return the placeholder task for a result of another run, adding it if necessary."""
-        task = f"{output.run}/{output.task}"
+        task = source_id(output.run, output.task)
         if task not in self.sources:
             if task in self._nodes:
                 raise self._duplicate(task)
@@ -1052,7 +1051,7 @@ class Workflow(Viewable, SuggestsNames):
         stem = name_of(fn)
         # The counter is only a starting point, so an id stays available if adding its task fails.
         count = self._counters.get(stem, 1)
-        while (task := stem if count == 1 else f"{stem}-{count}") in self._nodes or task in self.maps:
+        while (task := counted_id(stem, count)) in self._nodes or task in self.maps:
             count += 1
         self._counters[stem] = count
         return task

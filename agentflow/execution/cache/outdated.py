@@ -11,6 +11,7 @@ import msgspec
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
+from agentflow.core.scheduling.task_ids import item_id
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import (
@@ -79,12 +80,12 @@ class _Forecast:
         if source is None:
             items: Sequence[tuple[TaskId, bytes | None]] = [(task, None)]
         elif (digests := self._items_in(source.id)) is not None:
-            items = [(f"{task}[{at}]", digest) for at, digest in enumerate(digests)]
+            items = [(item_id(task, at), digest) for at, digest in enumerate(digests)]
         else:
             if self._has_result(call):
                 yield Outdated(task, f"it runs for new items of {source.id!r}", certain=False)
             else:
-                yield Outdated(task, self._changes(task, f"{task}[0]", call, inputs) or _ABSENT)
+                yield Outdated(task, self._changes(task, item_id(task, 0), call, inputs) or _ABSENT)
             return
         found = []
         for at, (name, item) in enumerate(items):

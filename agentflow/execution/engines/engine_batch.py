@@ -18,6 +18,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import attempts_of
 from agentflow.core.scheduling import TaskPriority
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.far_writes import FarFolder
 from agentflow.execution.cache.private_files import unlink
@@ -36,7 +37,7 @@ from agentflow.execution.engines.future_arguments import FutureArgument
 from agentflow.execution.placement.locations import Location
 from agentflow.execution.processes.batch_reports import ReportReader, shifted
 from agentflow.execution.processes.shipping import Pickled
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, Stack
 from agentflow.execution.worker.completions import BatchLost
 from agentflow.execution.worker.open_orders import OpenOrders
@@ -344,7 +345,7 @@ class EngineBatch(EngineCall):
     def _is_final(self, order: Order) -> bool:
         table, at = self._calls.table(order), order.call
         if order.kind is not TaskKind.CALL:  # the readers of an item are those of its map
-            at = table.position[table.name_at(at).removesuffix(ITEMS_SUFFIX)]
+            at = table.position[ParsedId(table.name_at(at)).without_expander]
         return not table.count_readers(at)
 
 

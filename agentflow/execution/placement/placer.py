@@ -27,6 +27,7 @@ from typing import Any
 from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import InvalidConfig, Unpicklable
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local
@@ -46,7 +47,6 @@ from agentflow.execution.placement.function_placement import (
 from agentflow.execution.placement.sharing import ClassAndModuleState, namespaces_in
 from agentflow.execution.placement.snapshot import PickledFunction
 from agentflow.execution.submission.arguments import unwrapped
-from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.compile import CallTable, options_at
 from agentflow.execution.submission.definitions import functions_in
 from agentflow.execution.task_context.initializer import Initializer
@@ -339,7 +339,7 @@ def _options_key(options: TaskOptions) -> tuple[object, ...]:
 
 def _calls_users_function(run: SubmitRun | Grown, table: CallTable, position: int) -> bool:
     """Return False for a task without a function, and for the one that agentflow adds to join the chunks of a map."""
-    return table.calls[position] is not None and not run.ids[position].endswith(JOINED_SUFFIX)
+    return table.calls[position] is not None and not ParsedId(run.ids[position]).is_joiner
 
 
 def _by_position(placements: Sequence[FunctionPlacement], tasks: int) -> list[FunctionPlacement | None]:

@@ -33,6 +33,7 @@ from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
 from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId, expander_id
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
@@ -45,7 +46,6 @@ from agentflow.execution.cache.unchanged import CodeMarks
 from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
-from agentflow.execution.submission.batches import JOINED_SUFFIX
 from agentflow.execution.submission.joint_options import with_joints
 from agentflow.execution.submission.stored_flow import SentHandles, by_columns, pack_flow
 from agentflow.execution.task_context.caller_settings import CallerSettings
@@ -171,7 +171,7 @@ class CallTable:
         if type(self.calls) is CallColumns:
             return 0
         if self._reader_counts is None:
-            expanders = {task for name, task in self.position.items() if name.endswith(ITEMS_SUFFIX)}
+            expanders = {task for name, task in self.position.items() if ParsedId(name).is_expander}
             readers: Counter[int] = Counter()
             for reader in range(len(self.calls)):
                 is_map = reader in expanders
@@ -199,7 +199,7 @@ class CallTable:
 
     def call_position(self, task: TaskId) -> int:
         """Return the position of a task's call. A dynamic map has it at the task that lists its items."""
-        return self.position.get(task + ITEMS_SUFFIX, self.position[task])
+        return self.position.get(expander_id(task), self.position[task])
 
     def with_calls(self, calls: Mapping[TaskId, Call]) -> CallTable:
         """Return a table in which some tasks have other functions. `cache` and `reused` depend on those, and are unset."""
@@ -234,7 +234,7 @@ class CallTable:
         assert self.hints is not None, "the caller has checked"
         if not self.hints.others:
             return self.hints.usual
-        return self.hints.of(self.name_at(at).removesuffix(ITEMS_SUFFIX))
+        return self.hints.of(ParsedId(self.name_at(at)).without_expander)
 
     def __deepcopy__(self, memo: object) -> CallTable:
         return self
@@ -398,7 +398,7 @@ def _tasks_of(
         if task in flow.expansions:
             # A map over another task's result becomes two tasks. The first lists the items once that result
             # exists. The second has the map's name, and gathers the results of the tasks added for the items.
-            items = task + ITEMS_SUFFIX
+            items = expander_id(task)
             if node is not None:
                 nodes[len(ids)] = node
             ids.append(items)
@@ -432,11 +432,11 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
         dependencies=tuple([tuple([position[d] for d in needs]) if needs else () for needs in dependencies]),
         options=options,
         option_of=option_of,
-        expands=tuple(sorted((position[task + ITEMS_SUFFIX], position[task]) for task in flow.expansions)),
+        expands=tuple(sorted((position[expander_id(task)], position[task]) for task in flow.expansions)),
         ends=tuple(range(len(ids)) if last == ids else map(position.__getitem__, last)),
         functions=functions,
         function_names=_function_names(calls, functions),
-        streams=tuple((position[source], position[task + ITEMS_SUFFIX]) for source, task in _streams(flow)),
+        streams=tuple((position[source], position[expander_id(task)]) for source, task in _streams(flow)),
         # A map over another task's result is represented by its expander.
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
@@ -461,7 +461,7 @@ def _joint_maps(flow: Workflow, position: Mapping[TaskId, int]) -> dict[Joint, S
     found: dict[Joint, Sequence[int]] = {}
     for stem, size in batch_sizes_in(flow).items():
         handle = flow.maps[stem]
-        tasks = item_ids(handle) if handle.static else [stem + ITEMS_SUFFIX]
+        tasks = item_ids(handle) if handle.static else [expander_id(stem)]
         found[Joint(stem, size)] = [position[task] for task in tasks]
     return found
 
@@ -560,6 +560,7 @@ def compile_flow(
         call is not None and call.has_handles for call in table.calls
     )
     is_one_map = type(calls_in(flow)) is CallColumns and len(graph.ends) == len(graph.ids)
+    stem = ParsedId(graph.ids[0]).stem if is_one_map else None
     submission = SubmitRun(
         key=key,
         name=flow.name,
@@ -580,7 +581,7 @@ def compile_flow(
         function_names=graph.function_names,
         rules=RULES,
         uncached=graph.uncached,
-        stem=graph.ids[0].removesuffix("[0]") if is_one_map else "",
+        stem=stem or "",
     )
     return submission, table
 
@@ -599,7 +600,7 @@ def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, Cal
 
 def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
     seeds = {
-        table.position[task + ITEMS_SUFFIX if task in flow.expansions else task]: seed
+        table.position[expander_id(task) if task in flow.expansions else task]: seed
         for task, seed in seeds_of(flow).items()
     }
     return settings._replace(seeds=TaskSeeds(seeds)) if seeds else settings
@@ -612,7 +613,7 @@ def _retention(
     if keep is None:
         # The chunks of a final map are results to the user, although one more task joins them.
         ends = graph.ends if any(graph.dependencies) else ()
-        joins = [end for end in ends if graph.dependencies[end] and graph.ids[end].endswith(JOINED_SUFFIX)]
+        joins = [end for end in ends if graph.dependencies[end] and ParsedId(graph.ids[end]).is_joiner]
         chunks = tuple(chunk for end in joins for chunk in graph.dependencies[end])
         return graph.ends + chunks, max(1, int(min(ALLOWANCE_BYTES, ALLOWANCE_SHARE * memory_bytes)))
     if isinstance(keep, bool):
@@ -668,7 +669,7 @@ def _distinct_options(
         settings = () if node is None else _settings_of(node)
         fn = None if call is None else call.fn
         if settings != previous_settings or fn is not previous_fn:
-            task = ids[at].removesuffix(ITEMS_SUFFIX)
+            task = ParsedId(ids[at]).without_expander
             number = seen.setdefault(_DEFAULTS if node is None else options_of(task, node, call), len(seen))
         option_of.append(number)
     return tuple(seen), tuple(option_of) if len(seen) > 1 else ()

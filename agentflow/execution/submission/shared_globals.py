@@ -28,6 +28,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
@@ -183,7 +184,8 @@ def _first_calls(run: SubmitRun) -> Iterator[tuple[int, bool]]:
     expanders = dict(run.expands)
     for first, *others in two_of_each(run):
         is_parallel = any(
-            run.ids[at].endswith("[1]") or run.dependencies[at] == run.dependencies[first] for at in others
+            ParsedId(run.ids[at]).is_item_at(1) or run.dependencies[at] == run.dependencies[first]
+            for at in others
         )
         yield first, is_parallel or first in expanders
 

@@ -11,7 +11,8 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.execution.submission.compile import CallTable
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.serialization.exceptions import reduce_stored
@@ -55,7 +56,7 @@ def _dumps(value: Any, /, *, buffer_callback: BufferCallback) -> bytes:
 def _check_tasks(table: CallTable) -> None:
     """Raise `Unpicklable` for the first task, or column of `Cluster.apply`, that cannot be pickled."""
     for name, at in table.position.items():
-        task, call, wanted = name.removesuffix(ITEMS_SUFFIX), table.calls[at], table.retry_on.get(at)
+        task, call, wanted = ParsedId(name).without_expander, table.calls[at], table.retry_on.get(at)
         if call is not None:
             alone = CallTable([call], {task: 0}, {}, {}, {})
             if not is_picklable(alone):

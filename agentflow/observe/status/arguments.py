@@ -26,10 +26,10 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.base import Key
@@ -48,7 +48,6 @@ ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
 MASK: Final = "***"
 
-_ITEM: Final = re.compile(r"(.*)\[(\d+)\]", re.DOTALL)
 _NAME_IN_TEXT: Final = SECRET_NAME.pattern.replace("$", r"\b")
 _GROUP: Final = r"\([^)]*\)?|\[[^]]*]?|\{[^}]*}?"
 _SECRET_SETTING: Final = re.compile(
@@ -91,10 +90,12 @@ def call_of(
 
     With an `offset`, return the call for that item of the task's chunk.
     """
-    name = run.ids[task]
+    caller, index = run.ids[task], None
     # A map over another task's result has one call for all the items that it adds.
-    item = None if name in run.flow else _ITEM.fullmatch(name)
-    caller = item[1] if item and item[1] in run.flow.expansions else name
+    if caller not in run.flow:
+        item = ParsedId(caller)
+        if item.index is not None and item.stem in run.flow.expansions:
+            caller, index = item.stem, item.index
     # One failure in a large map must not create a call for each of its items.
     is_column = type(calls_in(run.flow)) is CallColumns and caller in run.flow
     call = call_in(run.flow, caller) if is_column else run.flow.calls.get(caller)
@@ -103,7 +104,7 @@ def call_of(
     if (payload := read(("payload", run.key))) is not None:
         # The workflow holds the caller's own objects, which may have changed since. These are as submitted.
         call = payload.call_of(caller) or call
-    args = call.args if item is None else (_item(run, caller, int(item[2]), read), *call.args[1:])
+    args = call.args if index is None else (_item(run, caller, index, read), *call.args[1:])
     if offset is not None and isinstance(call.fn, InBatches):
         args = (args[0][offset],)
         call = Call(call.fn.fn, args, call.kwargs, call.has_handles)
@@ -117,7 +118,7 @@ def added_call_of(run: RunFacts, task: int, read: Callable[[Key], Any]) -> Shown
         tables = run.backend.plane().runs.get(run.id)
         return () if tables is None else (*origin_of(tables, task), *tables.item_of.get(task, (task, -1)))
 
-    if not (place := run.backend.read(locate)) or run.ids[task].endswith(ITEMS_SUFFIX):
+    if not (place := run.backend.read(locate)) or ParsedId(run.ids[task]).is_expander:
         return None
     base, maker, caller, index = place
     table = None if maker < 0 else read(("payload", growth_of(maker)))
@@ -232,12 +233,12 @@ class Placeholder(str):
 
 def _item(run: RunFacts, stem: str, index: int, read: Callable[[Key], Any]) -> Any:
     """Return an item of a map over another task's result, or what stands for it if it is not at hand."""
-    items = read(("value", run.attempts[run.find(stem + ITEMS_SUFFIX)]))
+    items = read(("value", run.attempts[run.find(expander_id(stem))]))
     if isinstance(items, list | tuple) and index < len(items):
         return items[index]
     source = run.flow.expansions[stem].id
     if source in run.flow.expansions:  # the items go from one map to the next without being listed
-        return TaskHandle(run.flow, f"{source}[{index}]")
+        return TaskHandle(run.flow, item_id(source, index))
     return Placeholder(f"<item {index} of {source!r}>")
 
 

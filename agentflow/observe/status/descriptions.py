@@ -18,6 +18,7 @@ from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.objects.base import Key
 from agentflow.observe.status.arguments import (
@@ -79,7 +80,10 @@ class _Task(NamedTuple):
 
     def _item_of_earlier_map(self) -> TaskHandle | None:
         """Return the task that made this one's item, if its map is over another dynamic map."""
-        stem, _, index = self.run.ids[self.at].rpartition("[")
+        item = ParsedId(self.run.ids[self.at])
+        stem, index = item.stem, item.index
+        if stem is None or index is None:
+            return None
         items = self.run.flow.expansions[stem]
         if (source := self.input(items)) is None:
             return None
@@ -87,15 +91,15 @@ class _Task(NamedTuple):
         is_map = run.ids[source.at] in run.flow.expansions
         # A task that skipped itself has no root cause, and shifts the later items.
         may_have_gaps = is_map and run.states.count(StateCode.SKIPPED) > len(run.roots)
-        return TaskHandle(self.run.flow, f"{items.id}[{index}") if is_map and not may_have_gaps else None
+        return TaskHandle(self.run.flow, item_id(items.id, index)) if is_map and not may_have_gaps else None
 
     def input(self, handle: TaskHandle | MapHandle) -> _Task | None:
         """Return the first task of a handle, which may be in an earlier run."""
         run: RunFacts | None = self.run
         name = next(iter(tasks_of(handle)), "")
         sources = self.run.flow.sources
-        if name in sources or (name not in self.run.position and name.rpartition("[")[0] in sources):
-            earlier, _, name = name.partition("/")
+        if name in sources or (name not in self.run.position and ParsedId(name).stem in sources):
+            earlier, name = ParsedId(name).source
             run = self.run.find_run(earlier)
         return _Task(run, run.position[name]) if run is not None and name in run.position else None
 
@@ -245,7 +249,7 @@ def _groups(run: RunFacts, tasks: range) -> Iterable[Sequence[int]]:
     callees: dict[int, Hashable] = {}
     for at, name in zip(tasks, run.ids[tasks.start : tasks.stop], strict=True):
         if (call := calls.get(name)) is None:
-            group: Hashable = name.rpartition("/")[2].rstrip("[]-0123456789")
+            group: Hashable = ParsedId(name).name.rstrip("[]-0123456789")
         else:
             if id(call.fn) not in callees:
                 callees[id(call.fn)] = callee_of(call.fn)

@@ -13,8 +13,8 @@ from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.core.scheduling.workflow import calls_in
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
 from agentflow.ids import TaskId
 from agentflow.observe.status.statuses import AttemptStatus
 
@@ -60,7 +60,7 @@ def function_names(
     calls = _calls_for_names(flow)
 
     def name(task: TaskId) -> str | None:
-        if flow.expansions and task.removesuffix(ITEMS_SUFFIX) in flow.expansions:
+        if flow.expansions and ParsedId(task).without_expander in flow.expansions:
             return ""
         call = calls.get(task)
         if call is None:
@@ -72,7 +72,7 @@ def function_names(
     known = {task: name(task) for task in ids}
     # The tasks of a workflow that a task returned are called "parent/child".
     stems = {
-        task: without_numbers(task if task in flow else task.removesuffix(ITEMS_SUFFIX).rpartition("/")[2])
+        task: without_numbers(task if task in flow else ParsedId(ParsedId(task).without_expander).name)
         for task, found in known.items()
         if found is None
     }

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 import agentflow as af
 from agentflow.core.control.commands import Batch, ClientOp, decode, encode
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.ranges import RangeMap, numbered_ids
+from agentflow.core.control.ranges import RangeMap
 from agentflow.core.control.snapshot import save
 from agentflow.execution.submission.compile import compile_flow
 
@@ -47,11 +47,6 @@ def test_scattered_removals_leave_one_range_to_search():
         del attempts[each]
         attempts.discard(range(each + 80, each + 90))
     assert (len(attempts), len(attempts.ranges)) == (10_000 - 90 * 11, 1)
-
-
-@pytest.mark.parametrize("count", [0, 1, 99, 100, 101, 200, 10_001])
-def test_items_are_numbered_from_zero(count):
-    assert numbered_ids("f", count) == tuple(f"f[{at}]" for at in range(count))
 
 
 @pytest.mark.parametrize("keep", [None, False, True])

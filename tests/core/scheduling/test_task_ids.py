@@ -22,7 +22,13 @@ def test_the_builders_write_the_stored_format():
     assert task_ids.expander_id("clean") == "clean/items"
     assert task_ids.joiner_id("clean") == "clean/all"
     assert task_ids.child_id("plan", "load") == "plan/load"
+    assert task_ids.retried_id("plan", 2) == "plan#2"
     assert task_ids.source_id("run-1", "load") == "run-1/load"
+
+
+@pytest.mark.parametrize("count", [0, 1, 99, 100, 101, 200, 10_001])
+def test_items_are_numbered_from_zero(count):
+    assert task_ids.numbered_ids("f", count) == tuple(f"f[{at}]" for at in range(count))
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -34,6 +40,9 @@ def test_an_item_has_its_stem_and_index(seed):
         assert (item.stem, item.index, task_ids.item_position(item.id)) == (stem, index, index)
         assert (item.is_expander, item.is_joiner) == (False, False)
         assert item.without_expander == item.without_joiner == item.id
+        assert item.ends_with_bracket
+        assert (item.is_item_of(stem), item.is_item_of(stem + "f")) == (True, False)
+        assert (item.is_item_at(index), item.is_item_at(index + 1)) == (True, False)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -51,6 +60,36 @@ def test_a_child_of_an_item_has_its_own_name_and_the_stem_of_the_item(seed):
     for stem in names(seed):
         child = ParsedId(task_ids.child_id(task_ids.item_id(stem, 7), "load"))
         assert (child.name, child.stem, child.index) == ("load", stem, None)
+        assert (child.is_in_map(stem), child.is_item_of(stem), child.ends_with_bracket) == (
+            True,
+            False,
+            False,
+        )
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_a_source_has_its_run_and_task(seed):
+    for task in names(seed):
+        assert ParsedId(task_ids.source_id("run-12", task)).source == ("run-12", task)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_items_and_children_are_within_a_task_and_its_namesakes_are_not(seed):
+    for task in names(seed):
+        within = [task, task_ids.item_id(task, 0), task_ids.expander_id(task), task_ids.child_id(task, "f")]
+        assert all(ParsedId(each).is_within(task) for each in within)
+        namesake = ParsedId(task_ids.counted_id(task, 2))
+        assert (namesake.is_within(task), namesake.is_in_map(task)) == (False, False)
+
+
+def test_a_name_with_its_parent_leaves_out_earlier_ancestors():
+    found = [ParsedId(task).name_with_parent for task in ("load", "plan/load", "year/plan/load")]
+    assert found == ["load", "plan/load", "plan/load"]
+
+
+@pytest.mark.parametrize("task", ["f[00]", "f[٠]", "f[10]"])
+def test_an_index_that_only_resembles_zero_is_not_that_of_a_first_item(task):
+    assert not ParsedId(task).is_item_at(0)
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,6 @@ finished run is self-contained. The graph is laid out again only when tasks are 
 from __future__ import annotations
 
 import contextvars
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import groupby
@@ -21,6 +20,7 @@ from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import SETTLED, AttemptRow, StateCode
+from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.runs import task_card
 from agentflow.notebook.live.runs.check_button import CheckButton
@@ -510,7 +510,8 @@ def lengths(values: Iterable[int]) -> list[int]:
     return [each for value, same in groupby(values) for each in (value, len(list(same)))]
 
 
-_ITEM: Final = re.compile(r"^(.*)\[(0|[1-9]\d{0,8})\]$", re.DOTALL)
+_FOLDED_INDEX_MAX: Final = 999_999_999
+"""The browser writes the ids again, and would round a very large number."""
 
 
 def folded(names: Sequence[str]) -> list[str | list[Any]]:
@@ -523,14 +524,14 @@ def folded(names: Sequence[str]) -> list[str | list[Any]]:
     """
     found: list[str | list[Any]] = []
     for name in names:
-        item = _ITEM.match(name)
-        if item is None:
-            found.append(name)
-            continue
-        stem, number = item[1], int(item[2])
         last = found[-1] if found else None
-        if isinstance(last, list) and last[0] == stem and last[1] + last[2] == number:
+        if isinstance(last, list) and name == item_id(last[0], last[1] + last[2]):
             last[2] += 1
+            continue
+        parsed = ParsedId(name)
+        index = parsed.index
+        if index is not None and index <= _FOLDED_INDEX_MAX and parsed.is_item_at(index):
+            found.append([parsed.stem, index, 1])
         else:
-            found.append([stem, number, 1])
+            found.append(name)
     return found

@@ -13,14 +13,13 @@ path to it. There are three rules, from fine to coarse: group by both, by step a
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
 
-from agentflow.execution.submission.compile import ITEMS_SUFFIX
+from agentflow.core.scheduling.task_ids import ParsedId, child_id, expander_id
 from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures.runs.functions import abridged
 from agentflow.observe.status.functions import without_numbers
@@ -39,8 +38,6 @@ BANDS: Final = (MAX_DEPTH, 12, 6, 3, 1)
 
 ARROWS_PER_BOX: Final = 2
 """A grouped graph with more arrows than this omits those that a longer path implies."""
-
-_ITEM: Final = re.compile(r"([^/]*)\[\d+\]")
 
 Edge = tuple[int, int]
 
@@ -79,7 +76,7 @@ def groupings(
     """
     # The task that gathers a map has the map's id, which also labels the box of its items.
     listings = {task for task, function in zip(ids, functions, strict=False) if not function}
-    names = [f"{task}/results" if task + ITEMS_SUFFIX in listings else task for task in ids]
+    names = [child_id(task, "results") if expander_id(task) in listings else task for task in ids]
     steps = list(map(_step, names, functions or map(without_numbers, ids)))
     tried = []
     for groups in _partitions(steps, levels(needs)):
@@ -103,11 +100,15 @@ def groupings(
 
 
 def _step(task: str, function: str) -> str:
+    parsed = ParsedId(task)
     if not function:
         # It lists or gathers the items of a map. The tasks that returned the map's workflow are left out.
-        return without_numbers("/".join(task.split("/")[-2:]))
-    item = _ITEM.fullmatch(task.rpartition("/")[2])
-    return _with_function(without_numbers(item[1]), function) if item else function
+        return without_numbers(parsed.name_with_parent)
+    item = ParsedId(parsed.name)
+    stem = item.stem
+    if stem is None or item.index is None:
+        return function
+    return _with_function(without_numbers(stem), function)
 
 
 def _with_function(name: str, function: str) -> str:
@@ -167,7 +168,7 @@ def _labels(
             names[0] = ids[group[0]]
         elif len(names) == 1 and boxes_of_step[names[0]] > 1:
             # One function serves several steps, which their ids may tell apart.
-            stems = {without_numbers(ids[task].rpartition("/")[2]) for task in group}
+            stems = {without_numbers(ParsedId(ids[task]).name) for task in group}
             if len(stems) == 1 and "/" not in names[0]:  # a step with a slash is named after its ids
                 names[0] = _with_function(stems.pop(), names[0])
     short = abridged((name for names in contents for name in names[:MAX_NAMED]), fits)

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.core.control.commands import INTERRUPTED
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.execution.placement.function_placement import RunsOn, Variables
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE
@@ -233,7 +234,7 @@ def _tiny_calls(run: Measures) -> Iterator[Bottleneck]:
 
 def is_map(ids: Sequence[str], needs: Sequence[Sequence[int]]) -> bool:
     """Return whether tasks are the items of a map, which takes `chunksize=`."""
-    return not any(needs) and ids[0].endswith("]")
+    return not any(needs) and ParsedId(ids[0]).ends_with_bracket
 
 
 def chunksize_for(call_secs: float, calls_per_slot: float) -> str:
