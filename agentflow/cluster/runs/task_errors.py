@@ -28,7 +28,6 @@ from agentflow.serialization.own_type import with_own_type
 
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
-
 _MAY_BE_OF_BATCH: Final = (
     "A neighbouring item has the same error. With batch_size=, the items of a call can fail together, so this one may not "
     "be the cause."

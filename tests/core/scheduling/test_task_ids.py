@@ -114,3 +114,8 @@ def test_an_index_that_only_resembles_zero_is_not_that_of_a_first_item(task):
 )
 def test_only_a_number_in_final_brackets_is_an_index(task, stem, index):
     assert (ParsedId(task).stem, ParsedId(task).index) == (stem, index)
+
+
+@pytest.mark.parametrize(("task", "stem"), [("12", "12"), ("12]", ""), ("f[12", "f"), ("f[a]", "f")])
+def test_a_number_outside_brackets_or_a_key_inside_them_makes_no_item(task, stem):
+    assert not ParsedId(task).is_item_of(stem)
