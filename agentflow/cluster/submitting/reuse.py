@@ -28,10 +28,10 @@ from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.observing.observation import Findings, clock_reason
+from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.execution.cache.reused_items import item_keys
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
 from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_computed_again
-from agentflow.execution.cache.unstored import is_intended
 from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.submission.compile import CallTable, Keep, kept_tasks
 from agentflow.execution.task_context.caller_settings import CallerSettings
@@ -131,7 +131,7 @@ def reusable(
             if not findings.uncacheable_reason:
                 return not describe_change(findings.facts)
             reason = findings.uncacheable_reason
-        if not is_intended(reason):
+        if classify(reason).kind is not ReasonKind.INTENDED:
             rerun_reasons[task] = reason
         return False
 

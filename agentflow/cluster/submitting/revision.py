@@ -21,6 +21,7 @@ from agentflow.core.control.commands import RetryRun
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
+from agentflow.execution.cache.reasons import REDEFINED
 from agentflow.execution.cache.unchanged import note_retry
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.compile import CallTable
@@ -136,7 +137,7 @@ def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
     if (keys := old.cache) is None:
         return None
     if flow is None:
-        unknown = CallKey(uncacheable_reason="its run was retried with redefined code")
+        unknown = CallKey(uncacheable_reason=REDEFINED)
         return msgspec.structs.replace(keys, calls=dict.fromkeys(keys.calls, unknown))
     new = keys.maker().of_flow(flow, old.settings)
     return msgspec.structs.replace(keys, calls=new.calls, classes=keys.classes | new.classes)

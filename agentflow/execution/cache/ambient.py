@@ -20,6 +20,7 @@ import msgspec
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.cache.part_names import name_in
 from agentflow.execution.cache.set_up import replacing
 from agentflow.execution.cache.set_up_state import MEMO_FILES, SetUpState
 from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
@@ -115,7 +116,7 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
 
 def is_untouched(ambient: Iterable[Ambient], changed: Iterable[str]) -> bool:
     """Return whether the submitting process still has these variables, given the parts that a `CodeWatch` saw change."""
-    names = {part.strip("`") for part in changed if part}
+    names = {name_in(part) for part in changed if part}
     return all(
         names.isdisjoint(state.names) and _digest(state.module, state.names, state.set_up) == state.digest
         for state in ambient

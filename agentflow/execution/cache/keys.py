@@ -35,6 +35,8 @@ from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
+from agentflow.execution.cache.part_names import package_part
+from agentflow.execution.cache.reasons import OPTED_OUT
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
@@ -49,8 +51,8 @@ KEY_VERSION: Final = 1
 """Part of every key. Raise it only if stored results may be wrong: every user then computes all of them again."""
 
 VERSIONS: Final = {
-    "the version of Python": zlib.crc32(platform.python_version().encode()),
-    "the version of agentflow": KEY_VERSION,
+    package_part("Python"): zlib.crc32(platform.python_version().encode()),
+    package_part("agentflow"): KEY_VERSION,
 }
 RC_PARAMS: Final = "matplotlib.rcParams"
 SEED: Final = "task_seed="
@@ -471,7 +473,7 @@ class KeyMaker:
         versions = Versions(folder, is_used=is_used)
         salt, settings_reach, settings_reason = _of_settings(settings)
         ids, dependencies, nodes = flow.parts()
-        opted_out = {node.id: "it has cache=False" for _, node in nodes if not node.cache}
+        opted_out = {node.id: OPTED_OUT for _, node in nodes if not node.cache}
         calls: dict[TaskId, CallKey] = {}
         numbering, seeds = CallDigests(salt, repeats), seeds_of(flow)
         joint = tasks_with_batch_size(flow)

@@ -24,7 +24,7 @@ from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
-from agentflow.execution.cache import lookup
+from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry, digest_of
 from agentflow.execution.cache.far_writes import Written
@@ -48,7 +48,7 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.observing.paths import is_within
 from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
-from agentflow.execution.cache.unstored import NONE_REASON, NoneTally
+from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
@@ -303,7 +303,7 @@ class Serving:
         last_rows: dict[str, int] = {}
         for at, receipt in enumerate(receipts):
             name = _map_of(self._ids[at])
-            is_none = receipt.unstored_reason == NONE_REASON
+            is_none = receipt.unstored_reason == reasons.RETURNED_NONE
             is_cacheable_row = name and self._kinds[at] in CALLS and (is_none or receipt.token)
             if not is_cacheable_row:
                 continue
@@ -371,8 +371,7 @@ class Serving:
                 return self._examine_items(at, value)
             if kind is TaskKind.JOIN:
                 digest, _, _ = self._digest(_written(value) or self._plain(value))
-                reason = "it returned a workflow, whose tasks are cached instead"
-                return Receipt(digest, unstored_reason=reason)
+                return Receipt(digest, unstored_reason=reasons.RETURNED_WORKFLOW)
         except ObjectLost:  # its first reader has it recomputed
             return _UNKNOWN
         if kind in _GATHERS:
@@ -437,12 +436,12 @@ class Serving:
     def _why_no_key(self, at: int, inputs: Sequence[bytes]) -> str:
         call = self._calls[at]
         if call.uncacheable_reason or self._missing[at]:
-            return call.uncacheable_reason or "it ran without the results of some dependencies"
+            return call.uncacheable_reason or reasons.LACKED_INPUTS
         for task, digest in zip((*call.takes, *call.after), inputs, strict=True):
             if not digest and task in call.takes:
                 return f"the result of {task!r}, which it takes, cannot be compared"
             if not digest:
-                return f"it waits for {task!r}, which is not cached"
+                return reasons.WAITS_FOR_UNCACHED.format(task=task)
         return "its item cannot be compared"
 
     def _check(self, at: int, secs: float) -> _CheckedCode:
@@ -477,11 +476,11 @@ class Serving:
             watch = reach.watch if reach.watch in watches else None
             file = changed_file(reach.files, self._keys.folder)
             if part := file or (watch and watch.change(secs, self._ended)):
-                return f"{part} changed after the task was submitted"
+                return reasons.CHANGED.format(part=part)
             # A write to a copy is lost anyway, and has a warning of its own.
             always_written = "" if has_copies else reach.written_variable
             if part := always_written or (watch and watch.written_variable):
-                return f"{part} is changed by the call, and would not be by a cached result"
+                return reasons.WRITTEN.format(part=part)
         return ambient_mismatch(call.ambient)
 
     def _digest(self, value: Any) -> tuple[bytes, tuple[tuple[bytes, bytes], ...], bool]:
@@ -606,7 +605,7 @@ def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
     if is_for_effect and not any(
         fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts
     ):
-        return NONE_REASON
+        return reasons.RETURNED_NONE
     is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
     return findings.randomness if is_random else ""
 

@@ -33,6 +33,7 @@ from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
+from agentflow.execution.cache.part_names import code_part, is_package_part, name_in, package_part
 from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
 from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.module_variables.finding import ModuleVariable
@@ -95,17 +96,17 @@ class Survey(CodeHash):
     @property
     def written(self) -> list[tuple[str, WrittenVariable | None]]:
         """The variables that the code only writes, by name; None stands for one that every call writes."""
-        exempt = {*self.parts, *(f"`{variable.name}`" for variable in self.set_up.initial)}
+        exempt = {*self.parts, *(code_part(variable.name) for variable in self.set_up.initial)}
         return [(name, variable) for name, variable in self._written if name not in exempt]
 
     @functools.cached_property
     def set_up(self) -> SetUp:
         """What the code sets up in imported modules. Read it after the digest is taken."""
-        only_written = [name.strip("`") for name, _ in self._written if name not in self.parts]
+        only_written = [name_in(name) for name, _ in self._written if name not in self.parts]
         return SetUp(self.functions, only_written, self._earlier_set_up)
 
     def note_written(self, name: str, read: Callable[[], Any] | None, method: str) -> None:  # noqa: D102
-        self._written.append((f"`{name}`", None if read is None else WrittenVariable(read, method)))
+        self._written.append((code_part(name), None if read is None else WrittenVariable(read, method)))
 
     def add_object(self, value: Any) -> None:  # noqa: D102
         self._has_objects |= type(value) not in NEVER_COPIED
@@ -149,16 +150,16 @@ class Survey(CodeHash):
         if fn.__name__ == "<lambda>":  # it counts for the variable that holds it
             super().add_function(fn)
         else:
-            self._add_part(f"`{fn.__code__.co_qualname.rpartition('>.')[2]}`", super().add_function, fn)
+            self._add_part(code_part(fn.__code__.co_qualname.rpartition(">.")[2]), super().add_function, fn)
 
     def add_class(self, cls: type) -> None:  # noqa: D102
         self.classes.append(cls)
         self._note_read(cls.__module__, cls.__qualname__.partition(".")[0])
-        self._add_part(f"`{cls.__name__}`", super().add_class, cls)
+        self._add_part(code_part(cls.__name__), super().add_class, cls)
 
     def add_variable(self, name: str, value: Any, module: str | None = None) -> None:  # noqa: D102
         self._note_read(module, name)
-        self._add_part(f"`{name}`", self.add, value)
+        self._add_part(code_part(name), self.add, value)
 
     def add_environment_variable(self, name: str) -> None:  # noqa: D102
         self._reads[ENVIRONMENT, name] = None
@@ -247,7 +248,7 @@ def _digest_of(folder: CacheFolder | None, value: Any, replaced: Replaced) -> by
 def _version_part(installed: bytes) -> dict[str, int]:
     """Return what the name of installed code adds to the `parts` of a survey."""
     module, _, version = installed.partition(b":")[0].partition(b" ")
-    return {f"the version of {module.partition(b'.')[0].decode()}": zlib.crc32(version)} if version else {}
+    return {package_part(module.partition(b".")[0].decode()): zlib.crc32(version)} if version else {}
 
 
 def _for_checksum(tag: bytes, data: Any) -> Any:
@@ -288,7 +289,7 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
         digest = os.urandom(16)  # it equals no other
     return Inputs(
         digest=digest,
-        variables={name: crc for name, crc in survey.parts.items() if not name.startswith("the version of ")},
+        variables={name: crc for name, crc in survey.parts.items() if not is_package_part(name)},
         ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
         reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
         has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
@@ -421,13 +422,13 @@ class CodeWatch:
         try:
             digest = survey.digest_of(self.code)
         except Incomparable as error:  # it was comparable before, so it has changed
-            survey.parts[f"`{error.variable}`" if error.variable else UNNAMED] = 0
+            survey.parts[code_part(error.variable) if error.variable else UNNAMED] = 0
         if digest != self._digest:
             self._change = next(iter(changed_parts(self._parts, survey.parts)), UNNAMED)
             for memo in self._memos:
                 memo.note_change()
         elif name := self._set_up.note_values(self._key_digest, functools.partial(_digest_of, self._folder)):
-            self._change = f"`{name}`"
+            self._change = code_part(name)
         elif not self._change and not self._set_up.may_be_state:  # then only the end of the run confirms
             self._confirmed_at = max(began, self._confirmed_at)
         self._note_written()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import re
 import threading
 import warnings
 from typing import Any, Final
@@ -14,35 +13,18 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
+from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
-
-_INTENDED: Final = (
-    "it has cache=False",
-    "it returned ",
-    "it appends to ",
-    "it waits for ",
-    "it ran without ",
-    "its run was retried ",
-)
-"""The beginnings of the reasons that need no warning: such a task is meant to run, follows one that is, or is stored
-by its next submission.
-"""
-
-NONE_REASON: Final = "it returned None and wrote no file, so it is called for its effect"
 
 SLOW_CALL_SECS: Final = 0.005
 SLOW_MAP_SECS: Final = 2.0
 """A warning that a map repeats its calls needs at least these times, for a typical call and for all together."""
 
 
-def is_intended(reason: str) -> bool:
-    """Return whether a task that runs again for this reason needs no warning."""
-    return reason.startswith(_INTENDED)
-
-
 def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> tuple[TaskWarning, ...]:
     """Return the warning, at its definition, that a function's result was not stored, unless it is in `warned`."""
-    if is_intended(reason):
+    kind, variable = classify(reason)
+    if kind is ReasonKind.INTENDED:
         return ()
     name, (file, line, _) = name_of(fn), _definition_of(fn)
     # A task of ours, such as the one that joins the chunks of a map, only passes the user's results on.
@@ -50,12 +32,12 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
         return ()
     warned.add((name, file, line))
     classes: tuple[tuple[str, str], ...] = NOT_CACHED
-    if changed := re.match(r"`(\w+)` ", reason):
-        if reason.endswith("changed after the task was submitted"):
+    if variable:
+        if kind is ReasonKind.CHANGED:
             classes = MIXED
             # Ignoring a prompt or a model would store the wrong results.
             reason += ", so the results may be mixed. Pass it as an argument, which each call gets as it was at submission"
-        reason += f". {how_to_ignore(changed[1])}"
+        reason += f". {how_to_ignore(variable)}"
     text = (
         f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
     )

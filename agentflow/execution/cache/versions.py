@@ -34,6 +34,7 @@ from agentflow.execution.cache.fingerprints.code_origin import installed_name
 from agentflow.execution.cache.fingerprints.value_hash import Budget, is_code
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
+from agentflow.execution.cache.part_names import code_part, is_package_part
 from agentflow.execution.cache.survey import Reach, Survey, parts_of
 from agentflow.execution.submission.arguments import Wrapper, unwrapped
 from agentflow.introspection.cells import program_path
@@ -47,8 +48,6 @@ Note: TypeAlias = tuple[Entry, list[bytes]]
 
 _ATTRIBUTE_BYTES: Final = 1 << 14
 """An attribute of a callable object is hashed again, to name it in a message, only up to this size."""
-
-_PACKAGE: Final = "the version of "
 
 
 # Stored in the cache as an array: the order of its fields must stay.
@@ -88,7 +87,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
             return "an af.File that it uses"
         if self.declared != earlier.declared:
             return "the version in its cache_key"
-        packages = (name for name in self.parts if name.startswith(_PACKAGE) and name in earlier.parts)
+        packages = (name for name in self.parts if is_package_part(name) and name in earlier.parts)
         return next((name for name in packages if self.parts[name] != earlier.parts[name]), "")
 
 
@@ -200,7 +199,9 @@ def _attribute_parts(fn: Any, folder: CacheFolder | None) -> dict[str, int]:
     parts = {}
     for name, value in list(getattr(owner, "__dict__", {}).items()):
         with suppress(Incomparable):  # it is too large, so a change of it has no name
-            parts[f"`self.{name}`"] = zlib.crc32(Survey(Budget(_ATTRIBUTE_BYTES), folder).digest_of(value))
+            parts[code_part(f"self.{name}")] = zlib.crc32(
+                Survey(Budget(_ATTRIBUTE_BYTES), folder).digest_of(value)
+            )
     return parts
 
 

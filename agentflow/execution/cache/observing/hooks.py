@@ -22,6 +22,7 @@ from agentflow.execution.cache.observing.paths import file_names
 from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
 from agentflow.execution.cache.observing.shortcuts import call_open, call_stat
 from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
+from agentflow.execution.cache.reasons import APPENDS
 
 _PATH_KEYWORDS: Final = frozenset(
     {
@@ -96,7 +97,7 @@ def _open(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
         WATCH.explain(path)
     elif stack.packages - sys.stdlib_module_names - {"IPython"}:
         # A library appends, as in `to_csv(mode="a")`, so the file is no log.
-        observer.uncacheable_reason = f"it appends to {display_path(path)}"
+        observer.uncacheable_reason = APPENDS.format(path=display_path(path))
     else:
         observer.files.logs.add(path)
         WATCH.explain(path, is_written=True)

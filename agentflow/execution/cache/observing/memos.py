@@ -25,6 +25,7 @@ from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
 from agentflow.execution.cache.observing.facts import display_path
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
+from agentflow.execution.cache.part_names import code_part
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
@@ -136,7 +137,7 @@ def memo_of(
         for holder in objects:
             if attributes := _attributes(holder, names):
                 holders[id(holder)] = weakref.ref(holder), survey(attributes)
-    own_names = {f"`{func.__code__.co_qualname.rpartition('>.')[2]}`" for func in (*own, *methods)}
+    own_names = {code_part(func.__code__.co_qualname.rpartition(">.")[2]) for func in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
     may_read_files = reads_files or inputs.is_opaque
     if is_loader and not may_read_files and not (inputs.has_helpers and reads_variables):
