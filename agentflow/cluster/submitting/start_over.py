@@ -39,7 +39,7 @@ from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budg
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.keys import SEED
 from agentflow.execution.cache.lookup import find_entries, stale_reason
-from agentflow.execution.cache.outdated import changes_since
+from agentflow.execution.cache.outdated import NAMED, ChangeKind, changes_since, listed
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
 from agentflow.execution.cache.versions import read_note
@@ -130,6 +130,14 @@ class _Result(NamedTuple):
 
     step: _Step
     entry: Entry
+
+
+class _Explanation(NamedTuple):
+    """Why a result does not serve; the `reason` is empty if its item is new after all."""
+
+    reason: str
+    advice: str
+    is_about_argument: bool = False
 
 
 class _Finding(NamedTuple):
@@ -357,9 +365,9 @@ class _Map:
         if not self._is_costly(secs, repeated, hits):
             return None
         key = max(results, key=lambda key: results[key].entry.created)
-        reason, advice = self._explain(items[key], results[key], added)
+        reason, advice, is_about_argument = self._explain(items[key], results[key], added)
         # A loop over the values of a keyword needs to hear it only once.
-        is_sweep = reason == steps[key].reason and reason.startswith("the argument ")
+        is_sweep = is_about_argument and reason == steps[key].reason
         return _Finding(reason, advice, repeated, secs * repeated, is_sweep) if reason else None
 
     def _is_costly(self, task_secs: float, repeated: int, hits: int) -> bool:
@@ -367,39 +375,41 @@ class _Map:
         call_secs = task_secs * self._rows_per_call
         return repeated > hits and call_secs >= SLOW_CALL_SECS and task_secs * repeated >= SLOW_MAP_SECS
 
-    def _explain(self, item: _Item, result: _Result, added: Sequence[Any]) -> tuple[str, str]:
-        """Return the reason, empty if the item is new after all, and the advice."""
+    def _explain(self, item: _Item, result: _Result, added: Sequence[Any]) -> _Explanation:
+        """Return why the result that the cache has for an item does not serve, and what to do."""
         cancel = "To use those results, cancel the run and"
         if added:
-            return (
+            return _Explanation(
                 f"the rows have gained the columns {added}, and all of a row counts",
                 f'{cancel} pass df.drop(columns={added}, errors="ignore")',
             )
         if self._label(item) != result.step.label:
-            return "the index of the rows changed", f"{cancel} keep the earlier index, without reset_index()"
+            return _Explanation(
+                "the index of the rows changed", f"{cancel} keep the earlier index, without reset_index()"
+            )
         keys, task = self._plan.keys, self._tasks[item.at]
         if stale := find_entries(keys, [self._plan.wanted[task]], is_used=False).get(self._plan.wanted[task]):
-            return stale_reason(keys, stale.entry), f"{cancel} undo that change"
+            return _Explanation(stale_reason(keys, stale.entry), f"{cancel} undo that change")
         call = keys.calls[task]
         inputs = call.inputs(self._plan.receipt)
-        reason = changes_since(result.entry, call, inputs, self._fn)
-        if "its items" in reason:
-            return (
+        changes = changes_since(result.entry, call, inputs, self._fn)
+        named_kinds = [change.kind for change in changes[:NAMED]]
+        if ChangeKind.ITEMS in named_kinds:
+            return _Explanation(
                 "they are divided into other chunks, and chunksize= stores each chunk as a whole",
                 f"{cancel} keep the earlier items and chunksize=. Without that option, or with batch_size= instead, each "
                 "item has its own result",
             )
         if is_acceptable(self._folder, result.entry, result.step.version, call, inputs):
             line = f"{variable_of(self._cluster, 'cluster')}.cache.accept_edit({_expression_of(self._fn)})"
-            return (
-                reason,
-                f"If that does not affect them, cancel the run, and type this before you submit it again: {line}",
+            advice = f"If that does not affect them, cancel the run, and type this before you submit it again: {line}"
+        else:
+            advice = (
+                f"{cancel} undo that change. A variable or parameter that never affects the result, such as a password, "
+                'can be left out of future keys with @af.cache_key(ignore="name")'
             )
-        return (
-            reason,
-            f"{cancel} undo that change. A variable or parameter that never affects the result, such as a password, "
-            'can be left out of future keys with @af.cache_key(ignore="name")',
-        )
+        reason = listed([change.text for change in changes])
+        return _Explanation(reason, advice, is_about_argument=named_kinds[:1] == [ChangeKind.NAMED_ARGUMENT])
 
 
 def _covered(spans: dict[int, int | None], count: int) -> int:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -129,7 +130,11 @@ class _Forecast:
         """Name what differs from the result that a task used last."""
         latest = self._latest
         entry = latest.get((name, self._keys.workflow, None)) or latest.get((name, None, call.function))
-        return "" if entry is None else changes_since(entry, call, inputs, self._flow.calls[task].fn)
+        if entry is None:
+            return ""
+        return listed(
+            [change.text for change in changes_since(entry, call, inputs, self._flow.calls[task].fn)]
+        )
 
     @cached_property
     def _entries(self) -> list[Entry]:
@@ -151,28 +156,47 @@ class _Forecast:
         return latest
 
 
-def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any) -> str:
-    """Name what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
+class ChangeKind(enum.Enum):
+    """What a `Change` is about."""
+
+    NAMED_ARGUMENT = enum.auto()
+    ITEMS = enum.auto()
+    """The items that a wrapper gets in one argument, such as a chunk."""
+    OTHER = enum.auto()
+
+
+class Change(NamedTuple):
+    """One difference between two calls."""
+
+    text: str
+    kind: ChangeKind = ChangeKind.OTHER
+
+
+def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any) -> list[Change]:
+    """Return what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
     if entry.facts is None:
-        return "its result is from an earlier agentflow, which did not record the files that it used"
+        return [
+            Change("its result is from an earlier agentflow, which did not record the files that it used")
+        ]
     old, new = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums), call.checksums(inputs)
-    changes = [f"{part} changed" for part in changed_parts(old.parts, new.parts)]
+    changes = [Change(f"{part} changed") for part in changed_parts(old.parts, new.parts)]
     for which in {**old.arguments, **new.arguments}:
         # Another function or file is an argument that differs too, but its name says more.
         if old.arguments.get(which) == new.arguments.get(which) or (which == 0 and changes):
             continue
         if which == JOINT:  # the size itself is in no key
-            changes.append(f"batch_size= was {'added' if which in new.arguments else 'removed'}")
+            changes.append(Change(f"batch_size= was {'added' if which in new.arguments else 'removed'}"))
         else:
-            changes.append(f"{_argument(fn, which)} changed")
+            changes.append(_changed_argument(fn, which))
     if len(old.inputs) != len(inputs):
-        changes.append("its dependencies changed")
+        changes.append(Change("its dependencies changed"))
     else:
         for at, task in enumerate((*call.takes, *call.after)):
             if inputs[at] and old.inputs[at] != new.inputs[at]:
                 is_taken = at < len(call.takes)
-                changes.append(f"the result of {task!r} changed" if is_taken else f"{task!r} ran again")
-    return listed(changes)
+                text = f"the result of {task!r} changed" if is_taken else f"{task!r} ran again"
+                changes.append(Change(text))
+    return changes
 
 
 def listed(changes: Sequence[str]) -> str:
@@ -181,16 +205,16 @@ def listed(changes: Sequence[str]) -> str:
     return ", ".join(changes[:NAMED]) + more
 
 
-def _argument(fn: Any, which: int | str) -> str:
-    """Name an argument, given its keyword or its position from 1. Position 0 is the function."""
+def _changed_argument(fn: Any, which: int | str) -> Change:
+    """Return the change of an argument, given its keyword or its position from 1. Position 0 is the function."""
     if isinstance(which, str):
-        return f"the argument `{which}`"
+        return Change(f"the argument `{which}` changed", ChangeKind.NAMED_ARGUMENT)
     if not which:
-        return "its function"
+        return Change("its function changed")
     if isinstance(fn, PassesKeywords):
-        return "its items"
+        return Change("its items changed", ChangeKind.ITEMS)
     with suppress(TypeError, ValueError, IndexError):  # it has no signature, or takes fewer arguments
         parameter = list(signature_of(fn).parameters.values())[which - 1]
         if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
-            return f"the argument `{parameter.name}`"
-    return f"argument {which}"
+            return _changed_argument(fn, parameter.name)
+    return Change(f"argument {which} changed")
