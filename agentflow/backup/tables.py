@@ -28,7 +28,7 @@ from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors, ask
 from agentflow.remote.operations import MasterReport, StatusRequest
-from agentflow.storage.sqlite import SqliteDisk
+from agentflow.storage.sqlite import Obstacle, SqliteDisk, obstacle_of
 from agentflow.transport.tcp import Address, Credentials, Links, Roster
 from agentflow.transport.tcp.first_contact import wait_for_peer
 
@@ -190,9 +190,10 @@ def _read_disk(master: NodeId, path: Path) -> Survivor | str:
         with contextlib.closing(SqliteDisk(path, master)) as disk:
             stored = disk.load()
     except StorageFailed as error:
-        if error.reason.startswith("in use"):
+        obstacle = obstacle_of(error)
+        if obstacle is Obstacle.IN_USE:
             raise Refused(f"{path} is in use; stop {master} first. Nothing was changed") from None
-        if error.reason.startswith("cannot be opened"):  # the contents may be fine
+        if obstacle is Obstacle.UNOPENABLE:  # the contents may be fine
             raise
         return error.reason
     last = stored.entries[-1] if stored.entries else stored.snapshot

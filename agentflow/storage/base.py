@@ -122,10 +122,10 @@ def damaged(name: str, fact: str) -> StorageFailed:
     return StorageFailed(f"{name} {fact}; {advice}", path=name, reason=fact)
 
 
-def failed(name: str, reason: str) -> StorageFailed:
+def failed(name: str, reason: str, **facts: Any) -> StorageFailed:
     """Return the error for a failed read or write."""
     advice = "restart the node once the cause is removed"
-    return StorageFailed(f"{name}: {reason}; {advice}", path=name, reason=reason)
+    return StorageFailed(f"{name}: {reason}; {advice}", path=name, reason=reason, **facts)
 
 
 def pack(values: Mapping[str, Any]) -> bytes:

@@ -10,6 +10,7 @@ another program, node or newer release is rejected without being modified.
 
 from __future__ import annotations
 
+import enum
 import os
 import sqlite3
 import threading
@@ -113,7 +114,7 @@ class SqliteDisk:
         except BlockingIOError as error:
             raise _in_use(str(self.path)) from error
         except (OSError, sqlite3.Error) as error:
-            raise failed(str(self.path), f"cannot be opened ({error})") from error
+            raise _unopenable(str(self.path), error) from error
         try:
             self._open(connection)
             if is_new:
@@ -347,6 +348,18 @@ class SqliteDisk:
             raise failed(str(self.path), f"cannot write ({error})") from error
 
 
+class Obstacle(enum.Enum):
+    """Why a file was not read, although its contents may be fine."""
+
+    IN_USE = enum.auto()
+    UNOPENABLE = enum.auto()
+
+
+def obstacle_of(error: StorageFailed) -> Obstacle | None:
+    """Return what has kept a `SqliteDisk` from its file, or None if the error is about the contents."""
+    return getattr(error, "_obstacle", None)
+
+
 def _code(error: sqlite3.Error) -> int:
     """Return SQLite's primary result code; extended ones carry detail in their upper bytes."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
@@ -359,9 +372,15 @@ def _term_of(body: bytes) -> Term:
 def _refusal(name: str, error: sqlite3.OperationalError) -> StorageFailed:
     if _code(error) in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
         return _in_use(name)
-    return failed(name, f"cannot be opened ({error})")
+    return _unopenable(name, error)
+
+
+def _unopenable(name: str, error: Exception) -> StorageFailed:
+    return failed(name, f"cannot be opened ({error})", _obstacle=Obstacle.UNOPENABLE)
 
 
 def _in_use(name: str) -> StorageFailed:
     fact = "in use by another process, or by another SqliteDisk of this one"
-    return StorageFailed(f"{name} is {fact}; one file serves one node", path=name, reason=fact)
+    return StorageFailed(
+        f"{name} is {fact}; one file serves one node", path=name, reason=fact, _obstacle=Obstacle.IN_USE
+    )
