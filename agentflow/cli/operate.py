@@ -19,6 +19,7 @@ from agentflow.cli.signals import StopSignal
 from agentflow.cli.stop import not_running_message, open_home, running_nodes
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster, observe_home, reach
+from agentflow.core.control.placement import REMOVED
 from agentflow.core.control.runs import StateCode
 from agentflow.observe.status import ClusterStatus, cluster_status
 from agentflow.observe.status.statuses import LAST_SEEN
@@ -40,7 +41,7 @@ def run_status(place: str, tls: Path | None, *, as_json: bool) -> int:
             message += f'\naf.Cluster(home="{open_home(place).folder}") starts the masters that are down.'
         nodes = [
             *map(_master, status.masters),
-            *(_worker(each) for each in status.workers if each.reason != "removed"),
+            *(_worker(each) for each in status.workers if each.reason != REMOVED),
         ]
         if as_json:
             _print_json(

@@ -16,6 +16,7 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.backends.started import Started
 from agentflow.backends.waiting import Account
 from agentflow.core.agents.machine import AgentMachine
+from agentflow.core.control.placement import REMOVED
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.master import Master
@@ -183,7 +184,7 @@ def _plane_samples(plane: Plane, now: float, unstarted: Collection[AttemptId]) -
 
 
 def _registered(plane: Plane, started: Started) -> Iterator[Sample]:
-    workers = [worker for worker in plane.workers.values() if worker.reason != "removed"]
+    workers = [worker for worker in plane.workers.values() if worker.reason != REMOVED]
     standing = Counter((worker.group, standing_of(worker, started)) for worker in workers)
     for group in dict.fromkeys(worker.group for worker in workers):
         alive = [worker for worker in workers if worker.group == group and worker.alive]

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Final, NoReturn
 
 from agentflow.backends.worker_spec import WorkerSpec
-from agentflow.core.control.placement import WorkerState
+from agentflow.core.control.placement import REMOVED, WorkerState
 from agentflow.core.machine import Machine
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig
@@ -216,7 +216,7 @@ class ConnectedDeployment(ProcessDeployment):
         """Update the set of workers from the control plane."""
         # Not `self.plane()`, which is empty while no master is reachable: the workers still exist then.
         known = self._nodes.plane.workers.values()
-        workers = {each.id: each for each in known if each.alive or each.reason != "removed"}
+        workers = {each.id: each for each in known if each.alive or each.reason != REMOVED}
         before = self._nodes.workers
         if before.keys() != workers.keys() or any(before[each] is not workers[each] for each in workers):
             self.worker_specs = {each: _spec_of(workers[each]) for each in sorted(workers, key=in_order)}

@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from agentflow.core.control.identity import DiskMark, DiskSeen
+from agentflow.core.control.placement import REMOVED
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.standing import Objection, Standing, Standings, lost_disk, next_starts
 from agentflow.core.raft import Message
@@ -74,7 +75,7 @@ class Admission:
             if raft.applied < raft.commit:
                 return None
             self._overdue_at = time.monotonic() + PEERS_SECS
-        workers = [each for each in plane.workers.values() if each.alive or each.reason != "removed"]
+        workers = [each for each in plane.workers.values() if each.alive or each.reason != REMOVED]
         own = Standing(
             plane.identity,
             raft.applied,

@@ -18,6 +18,7 @@ import msgspec
 from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.control.commands import SubmitRun
+from agentflow.core.control.poison import is_about_deaths
 from agentflow.core.control.queue.batching import LARGE_BYTES
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Progress
@@ -153,9 +154,7 @@ class DataLoad:
             self._world.runner.objects.delete(("value", run.attempts[task]))
         for task, failure in update.errors.items():
             run.has_failed = True
-            if (
-                "workers died while they ran" not in failure.report.message
-            ):  # the only failure that is allowed
+            if not is_about_deaths(failure.report.message):  # the only failure that is allowed
                 self._wrong.append(f"task {task} of {update.run} failed: {failure.report.message}")
         if update.done:
             self.finished += 1

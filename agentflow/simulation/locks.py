@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
+from agentflow.core.control.limits.gate import describe_holder
 from agentflow.core.leases import Holder, LeaseChange, LeaseEvent
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import LockHeld
@@ -195,7 +196,7 @@ class VirtualLocks:
                 self.declined += 1
                 self.record_wait("wait", busy.key, holder)
                 self.record_wait("waited", busy.key, holder)
-                done([(attempt, LockHeld(f"lock held by {busy.holder.owner} (token {busy.token})"))])
+                done([(attempt, LockHeld(describe_holder(busy.holder.owner, busy.token)))])
                 return
             leases = [self.grant(key, holder, facts_of(work)) for key in work.locks]
             self._attempts[attempt] = work, done, leases

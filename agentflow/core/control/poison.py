@@ -17,11 +17,26 @@ from agentflow.ids import NodeId, TaskId
 STILL_CONNECTED = ", though its connection is open"
 """The suffix of the reason for a worker's loss if heartbeats stopped but the process may still be alive."""
 
+_DIED = "workers died while they ran"
+
+
+def went_silent(text: str) -> bool:
+    """Return whether the reason for a worker's loss, or an error that quotes it, says that its process may be alive.
+
+    Commands and tables store only the text.
+    """
+    return STILL_CONNECTED in text
+
+
+def is_about_deaths(message: str) -> bool:
+    """Return whether a stored error message is that of a poison task whose last worker has died."""
+    return _DIED in message
+
 
 def poison_message(task: TaskId, losses: int, worker: NodeId, reason: str) -> str:
     """Return the error message for a poison task. `worker` and `reason` describe the last worker that was lost."""
-    if not reason.endswith(STILL_CONNECTED):
-        return f"{losses} workers died while they ran {task!r}, the last one {worker} ({reason})"
+    if not went_silent(reason):
+        return f"{losses} {_DIED} {task!r}, the last one {worker} ({reason})"
     return (
         f"{losses} workers were lost while they ran {task!r}; the last one, {worker}, went silent ({reason}). One long "
         "call that holds the interpreter lock (GIL) does that. Use executor='processes' (`agentflow worker --executor "

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.system.paths import sqlite_url
 from agentflow._util.text import local_time
+from agentflow.core.control.limits.gate import describe_holder
 from agentflow.core.leases import Holder, LeaseEvent
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Closed, InvalidConfig, LockHeld, LockLost, Refused, Unknown
@@ -340,9 +341,7 @@ class LockedWork:
             self._perform()
         except LockHeld as held:
             if not self._give_up.is_set():
-                token = getattr(held, "token", None)
-                number = "" if token is None else f" (token {token})"
-                text = f"lock held by {held.owner or 'another owner'}{number}"
+                text = describe_holder(held.owner or "another owner", getattr(held, "token", None))
                 self._notify(LockHeld(text, key=held.key, owner=held.owner))
         except Exception as error:
             is_transient = isinstance(error, Refused | Unknown) and not isinstance(error, InvalidConfig)

@@ -15,6 +15,7 @@ import msgspec
 from agentflow.check import Verdict
 from agentflow.check.glossary import MEANINGS
 from agentflow.cluster.api import ClusterAPI, backend_of
+from agentflow.core.control.placement import REMOVED
 from agentflow.errors import InvalidConfig
 from agentflow.notebook.live.queue import queue_part
 from agentflow.notebook.live.replay import replay
@@ -80,7 +81,7 @@ class ClusterScene(Scene):
         cluster, facts, tail = reading.cluster, reading.facts, reading.tail
         status = reading.status
         now, masters = status.now, status.masters
-        workers = [each for each in facts["workers"] if each.reason != "removed"]
+        workers = [each for each in facts["workers"] if each.reason != REMOVED]
         network = cluster.network
         self._elections = tail.elections
         is_steady = self._is_steady(reading)

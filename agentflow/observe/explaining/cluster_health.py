@@ -9,7 +9,7 @@ from typing import Final
 from agentflow._util.text import plural
 from agentflow.core.control.joint_batches import waits_for_rows
 from agentflow.core.control.placement import WorkerState
-from agentflow.core.control.poison import STILL_CONNECTED
+from agentflow.core.control.poison import went_silent
 from agentflow.core.control.runs import StateCode
 from agentflow.ids import NodeId, in_order
 from agentflow.observe.explaining.findings import Explanation, Finding, listed
@@ -210,7 +210,7 @@ def _worker(snapshot: ClusterSnapshot, worker_id: NodeId, leader: NodeId | None)
 
 def _went_silent(worker: WorkerState | None) -> bool:
     """Whether the worker was declared dead while its connection was still open."""
-    return worker is not None and not worker.alive and (worker.reason or "").endswith(STILL_CONNECTED)
+    return worker is not None and not worker.alive and went_silent(worker.reason or "")
 
 
 def _is_unreachable(snapshot: ClusterSnapshot, worker_id: NodeId, worker: WorkerState | None) -> bool:

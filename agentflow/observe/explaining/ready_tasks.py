@@ -246,7 +246,7 @@ def lock_held(snapshot: ClusterSnapshot, run: RunState, task: int, waits: str) -
     text = f"{waits}: {held.reason}, for {max(0.0, snapshot.now - held.since):.1f} s now.{until}"
     if lease is not None:
         text += _way_out(snapshot, lease.key)
-    elif held.reason.startswith("lock held"):  # a simulation, or a client without the database
+    elif held.has_holder:  # a simulation, or a client without the database
         text += _way_out(snapshot, *locks)
     return Finding("lock", text, {**facts, "reason": held.reason})
 

@@ -12,7 +12,7 @@ from agentflow.backends.waiting import Reason
 from agentflow.core.control.attempts import Live
 from agentflow.core.control.commands import AttemptState, TaskKind
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.poison import STILL_CONNECTED
+from agentflow.core.control.poison import went_silent
 from agentflow.core.control.runs import SETTLED, AttemptRow, RunState, StateCode
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.ids import AttemptId, RunId, TaskId
@@ -472,7 +472,7 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     deaths = run.deaths.get(task, 0)
     if deaths >= run.rules.poison_deaths or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
-        is_silent = STILL_CONNECTED in text  # in that case the error names the cause
+        is_silent = went_silent(text)  # in that case the error names the cause
         ask = "" if is_silent else " Does it run out of memory, crash its process, or block it?"
         why = error.message if error is not None and is_silent else text.removeprefix("TaskFailed: ")
         return Finding(

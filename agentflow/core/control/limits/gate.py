@@ -15,6 +15,13 @@ from agentflow.ids import AttemptId
 
 FORGET_SECS = 60.0
 
+_HELD = "lock held by "
+
+
+def describe_holder(owner: str, token: int | None) -> str:
+    """Return the message with which a worker declines a task whose lock is held."""
+    return f"{_HELD}{owner}" if token is None else f"{_HELD}{owner} (token {token})"
+
 
 class HeldUp(msgspec.Struct, frozen=True, array_like=True):
     """Locks held outside the cluster: since when, when to try again, and the worker's error message."""
@@ -22,6 +29,11 @@ class HeldUp(msgspec.Struct, frozen=True, array_like=True):
     since: float
     until: float
     reason: str
+
+    @property
+    def has_holder(self) -> bool:
+        """Whether the worker has seen a holder, rather than failed to ask. Commands and tables store only its message."""
+        return self.reason.startswith(_HELD)
 
 
 class Gate:
