@@ -23,6 +23,7 @@ from agentflow.execution.placement.placer import fixed_executor
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks
+from agentflow.execution.worker.overdue import overdue_of_run
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import Machines
@@ -400,7 +401,7 @@ class RemoteBackend(RealtimeBackend):
             return any(order.run == run for worker in workers for order in worker.running)
 
         self.wait(None, lambda: not self.read(is_on_workers), 2.0)
-        return [text for text in self.read(self.diagnostics)["overdue"].values() if f" of {run} (" in text]
+        return overdue_of_run(self.read(self.diagnostics)["overdue"].values(), run)
 
     # --- Whether the cluster still exists -------------------------------------------------------------------
 

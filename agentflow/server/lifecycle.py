@@ -15,6 +15,7 @@ from typing import Final
 from agentflow.ids import NodeId
 from agentflow.monitoring.logs import LineHandler, TaskRecords, write_with
 from agentflow.monitoring.traces import begin_traces
+from agentflow.remote.end_lines import describe_end
 from agentflow.server.master import MasterProcess
 from agentflow.server.node import NodeProcess
 from agentflow.task_output.captured_output import mark_worker_process
@@ -94,7 +95,7 @@ def run_until_ended(
             _transfer_leadership(process)
     finally:
         process.close()
-    _log.info("%s has ended%s", process.id, f": {process.reason}" if process.reason else "")
+    _log.info("%s", describe_end(process.id, process.reason))
     return int(process.has_failed)
 
 

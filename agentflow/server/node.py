@@ -27,6 +27,7 @@ from agentflow.locks.tally import LockTally
 from agentflow.monitoring.meter import Meter
 from agentflow.monitoring.metrics_samples import pack_reading
 from agentflow.objects.allocators import Trimmer
+from agentflow.remote.end_lines import describe_failure
 from agentflow.remote.members import Members
 from agentflow.remote.operations import (
     FIRST_FAULTS_VERSION,
@@ -249,7 +250,7 @@ class NodeProcess(ABC):
         """Exit if the node has failed. Otherwise the process would look alive while doing nothing."""
         if node.raised:
             self.has_failed = True
-            self.end(f"{node.id} failed: {node.raised}")
+            self.end(describe_failure(node.id, node.raised))
 
     async def _serve(self, peer: Peer, body: bytes) -> bytes:
         """Handle a client's request."""

@@ -21,6 +21,7 @@ For particular features:
 - `joint_results` divides the outcome of a call with `batch_size=` among its tasks.
 - `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
+- `overdue` describes the attempts that still run although they were abandoned.
 - `shared_arguments` finds the slow copies of arguments that the user could avoid.
 - `missing_set_up` warns of calls that have fallen back to threads, and lack what the initializer has set up.
 """

@@ -31,6 +31,7 @@ from agentflow.execution.telemetry.losses import Losses, LossTable
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks
+from agentflow.execution.worker.overdue import overdue_of_run
 from agentflow.execution.worker.work import has_own_threads
 from agentflow.execution.worker.worker_runner import WorkerRunner
 from agentflow.executors import ExecutorRunner, ProcessRunner, Runner, ThreadRunner
@@ -177,7 +178,7 @@ class RunnerLauncher:
 
     def overdue_of(self, run: RunId) -> list[str]:
         """Return descriptions of one run's attempts that were abandoned but are still running."""
-        return [text for text in self.overdue.values() if f" of {run} (" in text]
+        return overdue_of_run(self.overdue.values(), run)
 
     @property
     def runners(self) -> dict[NodeId, Runner]:

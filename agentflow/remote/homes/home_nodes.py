@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 import os
-import re
 import subprocess
 import sys
 import time
@@ -29,6 +28,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.executors.variables import variables_here
 from agentflow.ids import NodeId
+from agentflow.remote.end_lines import error_in
 from agentflow.remote.homes.home import Home, HomeSettings
 from agentflow.remote.homes.home_repair import certify
 from agentflow.remote.homes.home_settings import settings_of, spec_of
@@ -47,9 +47,6 @@ END_SECS: Final = 5.0
 """How long a process may take to exit before it is killed."""
 
 LOG_TAIL_BYTES: Final = 4096
-
-_ERROR: Final = re.compile(r"(?:^(?:\w+\.)*|has ended: \S+ failed: )([A-Z]\w+: .+)")
-"""Matches the last line of a traceback, or the line in which a node logs its failure."""
 
 
 class HomeNodes(RemoteNodes):
@@ -144,8 +141,7 @@ class HomeNodes(RemoteNodes):
                 last = log.read().decode(errors="replace").strip().rpartition("\n")[2]
         except OSError:  # it never ran
             return ""
-        found = _ERROR.search(last)
-        return "" if found is None else found[1]
+        return error_in(last)
 
     def has_failed_to_start(self) -> bool:
         """Return whether so many masters have exited with an error that no leader can be elected."""
