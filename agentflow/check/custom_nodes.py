@@ -10,7 +10,7 @@ from typing import Any
 
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.custom_nodes.callback_errors import mid_sentence
-from agentflow.core.record import Record
+from agentflow.core.record import NO_NEIGHBOUR, NO_SUCH_NODE, Record
 
 RUNNING = "no node fails"
 ADDRESSED = "messages go to nodes that exist"
@@ -89,7 +89,7 @@ def judge_addresses(records: Iterable[Record], senders: Collection[str]) -> Verd
     for record in records:
         if record.kind in ("start", "restart"):
             names[record.node] = None
-        elif record.kind == "drop" and record.payload == "no such node" and record.source in senders:
+        elif record.kind == "drop" and record.payload == NO_SUCH_NODE and record.source in senders:
             lost.append(record)
     for record in lost:
         if record.destination not in names:
@@ -118,7 +118,7 @@ def judge_links(records: Iterable[Record], peers: Callable[[str], Collection[str
     "a sent a message 'ACK' to c at t=0.5 s, which is not a neighbour of a in the topology; ctx.peers are: b"
     """
     for record in records:
-        if record.kind == "drop" and record.payload == "not a neighbour":
+        if record.kind == "drop" and record.payload == NO_NEIGHBOUR:
             text = (
                 f"{record.source} sent a message {record.type!r} to {record.destination} at t={record.time:.6g} s, which "
                 f"is not a neighbour of {record.source} in the topology; ctx.peers are: "

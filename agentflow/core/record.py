@@ -7,11 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from enum import Enum
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
 from agentflow.ids import NodeId
+
+# Reasons in the `payload` of a `drop`. Traces store them, so they are codes as well as words.
+NO_SUCH_NODE: Final = "no such node"
+NO_NEIGHBOUR: Final = "not a neighbour"
+"""The topology does not connect the two nodes."""
+BY_HAND: Final = "by hand"
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -14,14 +14,14 @@ from agentflow.core.agents.dead_letters import Reason
 from agentflow.core.control.commands import Completion, Report, Settlement
 from agentflow.core.raft.events import CommitAdvanced, Role, RoleChanged
 from agentflow.core.raft.messages import Write
-from agentflow.core.record import Record
+from agentflow.core.record import NO_NEIGHBOUR, NO_SUCH_NODE, Record
 from agentflow.ids import AttemptId, Index, NodeId
 from agentflow.monitoring.metrics_catalogue import METRICS
 from agentflow.monitoring.metrics_samples import Sample, sample_of
 from agentflow.observe.status.message_labels import family_of
 from agentflow.observe.tables.elections import candidacies
 
-_DROPS: Final = frozenset({"down", "no such node", "partition", "cut", "loss", "not a neighbour"})
+_DROPS: Final = frozenset({"down", NO_SUCH_NODE, "partition", "cut", "loss", NO_NEIGHBOUR})
 """The known reasons for dropping a message. A custom network's other reasons are counted as `other`."""
 
 COMPLETED, FAILED = Settlement.COMPLETED, Settlement.FAILED

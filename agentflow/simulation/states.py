@@ -20,14 +20,13 @@ from agentflow.check.node_events import NodeEvents, describe_message, describe_m
 from agentflow.check.property_monitor import FinalState, PropertyMonitor
 from agentflow.check.step_properties import StepProperty
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
-from agentflow.core.record import Record
+from agentflow.core.record import NO_NEIGHBOUR, Record
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.observe.status.message_labels import describe_loss
 from agentflow.simulation.node_edits import NodeEdits
 from agentflow.simulation.replaying.quiet import aloud
 from agentflow.simulation.world import World
-from agentflow.transport.network import NO_NEIGHBOUR
 
 MESSAGES_SHOWN: Final = 5
 """Maximum number of messages in flight, and of lost messages, that an explanation lists."""

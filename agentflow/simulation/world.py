@@ -24,7 +24,7 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.messages import Order
 from agentflow.core.raft import RaftMachine
 from agentflow.core.raft.events import Role
-from agentflow.core.record import Record
+from agentflow.core.record import BY_HAND, Record
 from agentflow.errors import Refused
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, AttemptId, NodeId
@@ -267,7 +267,7 @@ class World:
         sent = self.driver.take(number)
         if sent is None:
             raise self._unknown(number)
-        self.host.lose(sent, "by hand")
+        self.host.lose(sent, BY_HAND)
         self.message_faults += 1
 
     @noted("world")

@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 from agentflow._util import numeric, validate
 from agentflow._util.suggestions import suggestion_table, suggests_arguments
+from agentflow.core.record import NO_NEIGHBOUR
 from agentflow.errors import InvalidConfig
 from agentflow.transport.base import Plan
 
@@ -27,9 +28,6 @@ Span: TypeAlias = float | tuple[float, float]
 
 REORDER_MS: Final = 10.0
 """The default for the longest extra delay of a reordered message."""
-
-NO_NEIGHBOUR: Final = "not a neighbour"
-"""The reason for losing a message between nodes that the topology does not connect."""
 
 ORDER_ARGUMENTS: Final = dict.fromkeys(
     ("fifo", "ordered", "in_order"),

@@ -19,7 +19,7 @@ from agentflow.core.control.commands import describe_command
 from agentflow.core.nodes import messages as talk
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
-from agentflow.core.record import Record
+from agentflow.core.record import BY_HAND, Record
 
 FAMILIES: Final = ("election", "append", "heartbeat", "client", "work", "agent", "other")
 """The groups of message types that a diagram's `kinds=` accepts, in addition to the types themselves."""
@@ -373,4 +373,4 @@ def describe_loss(reason: str) -> str:
     >>> describe_loss("down"), describe_loss("by hand")
     (' (down)', '')
     """
-    return "" if reason == "by hand" else f" ({reason})"
+    return "" if reason == BY_HAND else f" ({reason})"

@@ -16,7 +16,7 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 
 from agentflow.check import Verdict
 from agentflow.cluster.api import backend_of
-from agentflow.core.record import Record
+from agentflow.core.record import NO_NEIGHBOUR, Record
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row, verdict_rows
@@ -34,7 +34,6 @@ from agentflow.observe.status.record_labels import describe_record, fields_of
 from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.simulation.simulation import recorder_of, world_of
 from agentflow.simulation.story import Step, current_steps
-from agentflow.transport.network import NO_NEIGHBOUR
 
 PENDING: Final = 60
 CLIENTS: Final = 4

@@ -13,6 +13,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, TypeAlias
 
+from agentflow.core.record import NO_SUCH_NODE
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.labels import Box, Label, beside, placed
 from agentflow.notebook.pictures.marks import TONES, mark
@@ -390,7 +391,7 @@ class BandDrawing:
             if not band.holds(sent):
                 return None
             # A message dropped by the network ends halfway; one sent to a dead node almost arrives.
-            share = 0.6 if ended is None else 0.82 if hop.lost in ("down", "no such node") else 0.5
+            share = 0.6 if ended is None else 0.82 if hop.lost in ("down", NO_SUCH_NODE) else 0.5
             x1 = self.x(sent) + leaves
             x2 = max(x1, min(x1 + 40 if ended is None else max(self.x(ended), x1 + 12), self.right))
             return (x1, y1, x1 + (x2 - x1) * share, y1 + (y2 - y1) * share), True
