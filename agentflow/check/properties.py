@@ -271,14 +271,21 @@ def _callable(claim: Any) -> Callable[[State], Any]:
 
 # --- properties of decisions ----------------------------------------------------------------
 
+_DECIDED = "decided"
+
 
 def _agreement(state: State) -> bool:
     first, *others = [(node, value) for node, values in state.decided.items() for value in values] or [
         ("", None)
     ]
     for node, value in others:
-        assert value == first[1], f"{first[0]} decided {first[1]!r}, and {node} decided {value!r}"
+        assert value == first[1], f"{first[0]} {_DECIDED} {first[1]!r}, and {node} {_DECIDED} {value!r}"
     return True
+
+
+def disagrees(violation: str, node: str) -> bool:
+    """Return whether a violation, which begins with its property's name, is of `agreement` and cites a node's decision."""
+    return violation.startswith(f"{agreement.name}: ") and f" {node} {_DECIDED} " in violation
 
 
 def _validity(state: State) -> bool:

@@ -14,6 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.data_repr import FIELD_CHARS, fields_repr
+from agentflow._util.templates import fields_in
 from agentflow.check.latch import Latch
 from agentflow.check.node_events import describe_event, describe_moment
 from agentflow.check.node_fields import changed_fields, fields_of, joined_fields
@@ -229,11 +230,31 @@ class PropertyMonitor:
         parts = [*lost, *describe_nodes(state, end.waits), *end.wires]
         if end.broken or state.now < due:
             left = each.within if end.broken else due - state.now
-            why = f"{end.broken}. Then" if end.broken else "there is time left:"
-            text = f"it has not become true yet, and {why} run for another {left:.6g} s and check again"
+            template = _DURING_FAULT if end.broken else _BEFORE_DEADLINE
+            text = _NOT_YET + template.format(faults=end.broken, left=f"{left:.6g} s")
             return Verdict(each.name, Outcome.UNKNOWN, "\n".join([text, *parts]))
         text = describe_miss(each, limit, each.complaint(state))
         return violated(each.name, "\n".join([text, *parts]), end.last(due))
+
+
+_NOT_YET: Final = "it has not become true yet"
+_BEFORE_DEADLINE: Final = ", and there is time left: run for another {left} and check again"
+_DURING_FAULT: Final = ", and {faults}. Then run for another {left} and check again"
+
+
+class OpenDeadline(msgspec.Struct, frozen=True):
+    """The parts of the message about an `eventually` that is still open. `faults` says which have to end first, if any."""
+
+    claim: str
+    left: str
+    faults: str = ""
+
+
+def open_deadline_in(message: str) -> OpenDeadline | None:
+    """Return the parts of a line that ends with such a message. The table of a sweep and an assertion have only the text."""
+    before, not_yet, after = message.rpartition(_NOT_YET)
+    fields = fields_in(_BEFORE_DEADLINE, after) or fields_in(_DURING_FAULT, after)
+    return OpenDeadline(before + not_yet, **fields) if not_yet and fields else None
 
 
 def warn_of_lost_goals(verdicts: Iterable[Verdict]) -> None:

@@ -16,6 +16,9 @@ from agentflow.ids import NodeId
 
 _NOTHING: Final[Mapping[Any, Any]] = {}
 
+_MISSING_NODE = "_missing_node"
+"""The attribute in which the `KeyError` of a `State` has the name that was looked up."""
+
 
 class InFlight(msgspec.Struct, frozen=True):
     """A message in flight."""
@@ -115,7 +118,7 @@ class State(Mapping[NodeId, Any], SuggestsNames):
             others = (
                 ", ".join(self._nodes) or "none; nodes start when time first moves, so run_for(0) starts them"
             )
-            raise KeyError(f"{node_id} is not up; these are: {others}") from None
+            raise _not_up(node_id, others) from None
 
     def __iter__(self) -> Iterator[NodeId]:
         return iter(self._nodes)
@@ -129,5 +132,10 @@ class State(Mapping[NodeId, Any], SuggestsNames):
 
 def is_about_down_node(error: BaseException | None, state: State) -> bool:
     """Return whether an error came from `state[name]` for a node that is down."""
-    said = str(error.args[0]) if type(error) is KeyError and error.args else ""
-    return any(said.startswith(f"{name} is not up;") for name in state.down)
+    return type(error) is KeyError and getattr(error, _MISSING_NODE, None) in state.down
+
+
+def _not_up(node_id: NodeId, others: str) -> KeyError:
+    error = KeyError(f"{node_id} is not up; these are: {others}")
+    setattr(error, _MISSING_NODE, node_id)
+    return error

@@ -15,7 +15,7 @@ from agentflow._util.text import plural
 from agentflow._util.views import Viewable
 from agentflow.check.decisions import UNIFORM
 from agentflow.check.node_events import needs_recovery
-from agentflow.check.properties import Property, complaint_of
+from agentflow.check.properties import Property, complaint_of, disagrees
 from agentflow.check.state import State
 from agentflow.check.verdict import Outcome, Verdict, violated
 from agentflow.errors import InvalidConfig, InvariantViolated, Refused
@@ -154,6 +154,11 @@ class Exploration(Viewable):
     def _has_failed(self) -> bool:
         return bool(self._violation or (self.is_complete and self._space.problem.unreached))
 
+    @property
+    def _is_sampled(self) -> bool:
+        """Whether it has an `eventually` that was tried on some runs only."""
+        return self._call.has_eventually and not (self.is_complete and self._space.problem.system.rounds)
+
     @functools.cached_property
     def steps(self) -> tuple[Step, ...]:
         """The steps that lead to the violation or the goal, from the beginning of the first stage."""
@@ -180,8 +185,7 @@ class Exploration(Viewable):
         }
         scope = " and ".join(text for text, applies in limits.items() if applies)
         scope = scope and f" (only {scope})"
-        is_sampled = self._call.has_eventually and not (self.is_complete and problem.system.rounds)
-        unproved = f"{self._unproved()}. Safety: " if is_sampled else ""
+        unproved = f"{self._unproved()}. Safety: " if self._is_sampled else ""
         if self.is_complete:
             where = f"all {self.states:,} states" if self.states > 1 else "the only state"
             where += scope
@@ -278,14 +282,19 @@ class Exploration(Viewable):
         if restarted := [step.node for step in self.steps if step.kind in ("crash", "restart")]:
             return [needs_recovery(restarted)]
         stopped = [step.node for step in self.steps if step.kind == "stop"]
-        blames_stopped = any(f" {node} decided " in self._violation for node in stopped)
-        return [UNIFORM] if self._violation.startswith("agreement: ") and blames_stopped else []
+        return [UNIFORM] if any(disagrees(self._violation, node) for node in stopped) else []
 
     def __repr__(self) -> str:
         if not self._violation:
             return f"<Exploration: {self.explanation}>"
         first = self._violation.splitlines()[0]
         return f"<Exploration: broken in {plural(len(self.steps), 'step')}: {first}>"
+
+
+def is_proof(found: Exploration) -> bool:
+    """Return whether a search without a goal has shown that all its properties hold in every state."""
+    has_goal = bool(found._space.problem.goal)
+    return found.is_complete and not (has_goal or found._has_failed or found._is_sampled)
 
 
 def _is_true(prune: Property, state: State) -> bool:

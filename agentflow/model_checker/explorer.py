@@ -170,7 +170,8 @@ class Explorer:
             if any(Path(unchecked).draws):
                 raise Refused(
                     f"start: {model.draws} only in this stage, so the draws of the earlier stages cannot be "
-                    "repeated; draw with choice or a small randint there, or search in one stage"
+                    "repeated; draw with choice or a small randint there, or search in one stage",
+                    _is_about_draws=True,
                 )
         self.space = self._new_space(model)
         # The result is cleared, not replaced, because a notebook's progress line is tied to the object.
@@ -584,3 +585,8 @@ class _ProgressLine:
         if self._write is not None:
             # A terminal's line is erased. A notebook keeps its output, so the last text must stay true.
             self._write("" if terminal() else f"explored for {time.monotonic() - self._begun:.0f} s")
+
+
+def is_about_draws(error: Refused) -> bool:
+    """Return whether a stage was refused because it is the first to need the value of a draw."""
+    return getattr(error, "_is_about_draws", False)

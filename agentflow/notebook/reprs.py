@@ -26,7 +26,7 @@ from agentflow.core.scheduling.queue import TaskQueue
 from agentflow.errors import Refused
 from agentflow.labs.algorithms.algorithm import Algorithm, Experiment, Lesson
 from agentflow.locks.lock import DistributedLock
-from agentflow.model_checker.exploration import Exploration
+from agentflow.model_checker.exploration import Exploration, is_proof
 from agentflow.notebook.as_of import as_of, as_of_backend
 from agentflow.notebook.custom_nodes import (
     custom_nodes_html,
@@ -400,8 +400,7 @@ def exploration_html(found: Exploration) -> str:
     rest += found.notes
     more = f"<pre>{escape(chr(10).join(rest))}</pre>" if rest else ""
     if not found.has_path:
-        # A complete search is no proof of an `eventually`, and then its first words say so.
-        return block(f"<p>{'✓ ' if first.startswith('holds in ') else ''}{escape(first)}</p>{more}")
+        return block(f"<p>{'✓ ' if is_proof(found) else ''}{escape(first)}</p>{more}")
     steps = "".join(
         f"<li>{escape(step)}<div class='sub'>{'<br>'.join(map(escape, step.effects))}</div></li>"
         for step in found.steps

@@ -9,6 +9,7 @@ import random
 import pytest
 
 import agentflow as af
+from agentflow.model_checker.explorer import is_about_draws
 from agentflow.model_checker.path import Path
 from agentflow.model_checker.searches.random_walks import random_walk
 from agentflow.model_checker.searches.search import Limits, search
@@ -278,8 +279,9 @@ def test_a_stage_that_would_draw_differently_from_the_earlier_ones_is_refused():
     first = af.explore(
         {"a": Gambler}, [("a", "choose")], goal=lambda state: vars(state["a"]).get("drawn") == "y"
     )
-    with pytest.raises(af.Refused, match="earlier stages"):
+    with pytest.raises(af.Refused, match="earlier stages") as caught:
         af.explore(start=first, do=[("a", "float")])
+    assert is_about_draws(caught.value), "a lab then keeps the earlier stage"
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ attribute, or an exception in the student's code. Any other exception may be a b
 
 from __future__ import annotations
 
-import re
 import traceback
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Literal
@@ -14,6 +13,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from agentflow.check import judge_running
+from agentflow.check.property_monitor import open_deadline_in
 from agentflow.core.custom_nodes.callback_errors import describe_error, has_report
 from agentflow.errors import AgentflowError, InvariantViolated, TimedOut
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
@@ -104,18 +104,16 @@ def _is_about_unstarted_node(error: Exception, sim: Simulation) -> bool:
 
 
 def _scenario_fault(message: str) -> str:
-    """Explain a verdict that the scenario has left open, or return "". A sweep or an assertion has only the text."""
-    advice = r" run for another (\S+ s) and check again"
-    if found := re.fullmatch(rf"(.*), and there is time left:{advice}", message):
-        claim, left = found.groups()
-        return f"{claim}, but the test ended {left} before the deadline. For the teacher: run the scenario longer"
-    if found := re.fullmatch(rf"(.* true yet), and (.*)\. Then{advice}", message):
-        claim, faults, left = found.groups()
-        return (
-            f"{claim}, but the test ended during a fault, when no deadline applies. "
-            f"For the teacher: {faults}. Then run the scenario for another {left}"
-        )
-    return ""
+    """Explain a verdict that the scenario has left open, or return ""."""
+    found = open_deadline_in(message)
+    if found is None:
+        return ""
+    if not found.faults:
+        return f"{found.claim}, but the test ended {found.left} before the deadline. For the teacher: run the scenario longer"
+    return (
+        f"{found.claim}, but the test ended during a fault, when no deadline applies. "
+        f"For the teacher: {found.faults}. Then run the scenario for another {found.left}"
+    )
 
 
 def check_result(made: Any, properties: Sequence[Any], decisions: Sequence[str] | None) -> Failure | None:

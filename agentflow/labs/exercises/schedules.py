@@ -19,6 +19,7 @@ from agentflow.labs.exercises.isolation.mirrors import apply
 from agentflow.labs.exercises.isolation.student_clock import with_unwatched_clock
 from agentflow.model_checker.exploration import Exploration
 from agentflow.model_checker.explore import explore
+from agentflow.model_checker.explorer import is_about_draws
 from agentflow.simulation.simulation import Simulation, world_of
 from agentflow.transport.network import Network
 
@@ -184,7 +185,7 @@ def stage(holds: Property, states: int, **arguments: Any) -> Exploration:
         found = explore(properties=[holds], states=states, seconds=math.inf, **arguments)
     except Refused as error:
         # A search cannot continue if the solution first needs the value of a draw in this stage. That is no mistake.
-        if not str(error).startswith("start:"):
+        if not is_about_draws(error):
             raise
         earlier: Exploration = arguments["start"]
         return earlier
