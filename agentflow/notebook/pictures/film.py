@@ -17,6 +17,7 @@ from agentflow._util.text import plural
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.logs import LEGEND, Cell, cell
+from agentflow.notebook.pictures.picture import FILM_OF
 from agentflow.notebook.pictures.ring import WIDTH, Ring
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import style_within, term_class
@@ -62,7 +63,7 @@ Place = tuple[float, float]
 def describe(chart: SpaceTime) -> str:
     """Describe the film in a sentence, for screen readers."""
     summary = headline(chart)
-    return f"film of {chart.title or 'a run'}, {chart.start:.4g} s to {chart.end:.4g} s" + (
+    return f"{FILM_OF}{chart.title or 'a run'}, {chart.start:.4g} s to {chart.end:.4g} s" + (
         f": {summary}" if summary else ""
     )
 

@@ -17,6 +17,8 @@ from agentflow.notebook.pictures.svg import with_note
 from agentflow.notebook.pictures.theme import style_within, themed
 
 KINDS: Final = (".svg", ".html", ".png")
+FILM_OF: Final = "film of "
+"""Begins the label of a film."""
 PDF_ADVICE: Final = (
     "Matplotlib saves a space-time diagram as PDF: fig, ax = plt.subplots(); sim.plot.spacetime(ax=ax); "
     "fig.savefig('diagram.pdf'). For another picture, save an .svg and convert it"
@@ -233,4 +235,4 @@ class Film(Picture):
         return self._film(theme, False)
 
     def __repr__(self) -> str:
-        return f"<Film {self.label.removeprefix('film of ')}>"
+        return f"<Film {self.label.removeprefix(FILM_OF)}>"

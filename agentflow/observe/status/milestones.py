@@ -31,6 +31,9 @@ _CRASHES: Final = {
     "restart": "stopped to restart",
 }
 
+_PASSIVE: Final = (_CRASHES["kill"], _CRASHES["nemesis"], WORDS["remove"], WORDS["pause"])
+"""The labels that say what was done to a node."""
+
 
 class Milestone(msgspec.Struct, frozen=True):
     """A key event. `kind` is a key of `WORDS`, `elected` or `leaderless`.
@@ -152,7 +155,7 @@ def sentence(node: NodeId, text: str) -> str:
     >>> sentence("master-1", "killed"), sentence("master-1", "restarted")
     ('master-1 was killed', 'master-1 restarted')
     """
-    passive = text.startswith(("killed", "removed", "paused"))
+    passive = text.startswith(_PASSIVE)
     return " ".join(word for word in (node, "was" if node and passive else "", text) if word)
 
 

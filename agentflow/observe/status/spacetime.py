@@ -585,6 +585,9 @@ def _error(fact: Any) -> str:
 
 # --- marks of custom nodes ----------------------------------------------------------------------------------
 
+DECIDES: Final = "decides "
+"""Precedes the value in the label of a decision."""
+
 RANKS: Final = {"decide": 1, "ask": 2, "answer": 3, "timer": 4, "log": 5}
 """The kinds of marks of custom nodes. When space runs out, those with the highest rank are omitted first."""
 
@@ -608,7 +611,7 @@ class CustomMarks:
         """
         fact, kind = record.payload, record.kind
         if kind == "decide":
-            return f"decides {short(fact)}"
+            return DECIDES + short(fact)
         if kind == "log" and isinstance(fact, dict):
             facts = [f"{name}={short(value)}" for name, value in fact.items() if name != "text"]
             return ", ".join([str(fact.get("text", "")), *facts])

@@ -38,7 +38,7 @@ from agentflow.notebook.node_reader import Selector
 from agentflow.notebook.pictures.messages.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.plots import chart_of
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
-from agentflow.observe.status.spacetime import SpaceTime
+from agentflow.observe.status.spacetime import DECIDES, SpaceTime
 from agentflow.simulation.node_states import Held, held_by
 from agentflow.simulation.simulation import world_of
 
@@ -246,7 +246,7 @@ class NodesScene(PlayerScene):
         decided: dict[str, list[str]] = {}
         for mark in chart.marks:
             if mark.kind == "decide" and mark.time <= number:
-                decided.setdefault(mark.node, []).append(mark.text.removeprefix("decides "))
+                decided.setdefault(mark.node, []).append(mark.text.removeprefix(DECIDES))
         rows = []
         for name in names:
             machine, old = host.machine(name), before.get(name, {})

@@ -25,7 +25,7 @@ from agentflow.notebook.pictures.film import (
     Keyframes,
 )
 from agentflow.notebook.pictures.messages.topology import FEW, PAD, TOP, Stage, describe, usual_width
-from agentflow.notebook.pictures.picture import Film
+from agentflow.notebook.pictures.picture import FILM_OF, Film
 from agentflow.observe.status.graph_run import GraphRun, Link, Step
 from agentflow.observe.status.spacetime import Hop, SpaceTime, spacetime
 
@@ -67,7 +67,7 @@ def graph_film(
     def draw(theme: str, moving: bool) -> str:
         return _GraphFilm(Stage(run, wide - 2 * PAD), chart, hops, moving).document(words, theme)
 
-    return Film(draw, f"film of {words}")
+    return Film(draw, FILM_OF + words)
 
 
 def _last_time(run: GraphRun, chart: SpaceTime, *, may_shorten: bool) -> float:
@@ -157,7 +157,7 @@ class _GraphFilm:
             + svg.caption(PAD, PAD + 11, "replay", words, stage.width)
             + svg.group(PAD, TOP, *parts)
         )
-        return svg.document(stage.width + 2 * PAD, TOP + y + 48, body, f"film of {words}", theme)
+        return svg.document(stage.width + 2 * PAD, TOP + y + 48, body, FILM_OF + words, theme)
 
     def _changes(self) -> tuple[str, str]:
         """Animate the marked edges and the nodes."""
