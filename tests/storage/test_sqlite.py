@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from agentflow.core.raft.messages import Entry, HardState, Snapshot, Stored, Write
 from agentflow.errors import Closed, InvalidConfig, StorageFailed
 from agentflow.storage import SqliteDisk
+from agentflow.storage.sqlite import Obstacle, obstacle_of
 
 
 @pytest.fixture
@@ -280,10 +281,10 @@ def test_a_file_that_was_never_written_counts_as_new(open_disk, path):
 
 def test_a_path_that_cannot_be_opened_is_told(open_disk, tmp_path):
     (tmp_path / "file").touch()
-    with pytest.raises(StorageFailed, match="cannot be opened"):
-        open_disk(tmp_path / "file" / "m1.db")
-    with pytest.raises(StorageFailed, match="cannot be opened"):
-        open_disk(tmp_path)
+    for path in (tmp_path / "file" / "m1.db", tmp_path):
+        with pytest.raises(StorageFailed, match="cannot be opened") as caught:
+            open_disk(path)
+        assert obstacle_of(caught.value) is Obstacle.UNOPENABLE
 
 
 def test_a_closed_disk_says_so(open_disk):

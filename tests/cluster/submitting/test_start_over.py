@@ -10,6 +10,7 @@ from cached import Notebook, cached_tasks
 
 import agentflow as af
 from agentflow.cluster.submitting import start_over
+from agentflow.execution.cache.outdated import changes_since
 from agentflow.execution.cache.packs import Record
 from agentflow.execution.cache.serving import Serving
 
@@ -154,6 +155,21 @@ def test_a_sweep_and_a_stream_get_one_message_each(book, cluster, caplog):
     for model in range(2):
         list(cluster.imap(ask, range(100, 180), model=model, buffersize=32))
     assert ["the argument `model` changed" in each for each in said(caplog)] == [True, True]
+
+
+def test_a_sweep_and_other_chunks_are_recognized_in_other_words(book, cluster, caplog, monkeypatch):
+    def reworded(*args):
+        return [change._replace(text="something differs") for change in changes_since(*args)]
+
+    monkeypatch.setattr(start_over, "changes_since", reworded)
+    names, df = book.restart(SOURCE), pd.DataFrame({"text": range(60)})
+    for model in range(4):
+        cluster.map(names["ask"], range(10), model=model).wait()
+    for rows in (df, df.drop(9)):
+        cluster.apply(names["classify"], rows, axis=1, chunksize=2).wait()
+    sweep, chunks = said(caplog)
+    assert "but something differs" in sweep
+    assert "other chunks" in chunks
 
 
 @pytest.mark.slow

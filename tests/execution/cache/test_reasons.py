@@ -5,6 +5,8 @@ import pytest
 from agentflow.execution.cache import reasons
 from agentflow.execution.cache.part_names import code_part, is_package_part, name_in, package_part
 from agentflow.execution.cache.reasons import ReasonKind, classify
+from agentflow.execution.cache.unstored import warnings_about
+from agentflow.task_output.task_warnings import MIXED
 
 INTENDED, CHANGED, WRITTEN, OTHER = (
     ReasonKind.INTENDED,
@@ -49,3 +51,11 @@ def test_parts_have_the_names_under_which_releases_stored_them():
     assert name_in("`rate`") == "rate"
     assert is_package_part("the version of numpy")
     assert not is_package_part("`rate`")
+
+
+def test_a_reworded_reason_keeps_its_kind(monkeypatch):
+    template = "meanwhile there is another {part}"
+    monkeypatch.setitem(reasons._KINDS, template, CHANGED)
+    (warning,) = warnings_about(lambda: 1, template.format(part=code_part("rate")), set())
+    assert warning.classes == MIXED
+    assert 'ignore="rate"' in warning.text
