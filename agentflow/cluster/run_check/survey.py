@@ -22,9 +22,10 @@ from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.core.nodes.orders import order_outside
 from agentflow.core.scheduling import Call
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.errors import NoSuchTask
 from agentflow.execution.placement.locations import Location
-from agentflow.execution.submission.batches import JOINED_SUFFIX, InBatches, failed_item, outcomes_in
+from agentflow.execution.submission.batches import InBatches, failed_item, outcomes_in
 from agentflow.execution.submission.compile import CallTable
 from agentflow.executors.choose import stays_in_process
 from agentflow.ids import AttemptId, NodeId
@@ -240,7 +241,7 @@ class Survey:
         if never_ran and task not in state.grafts:
             return False
         name = state.function_names.get(state.function(task), "")
-        joins_chunks = name == "joined" and state.ids[task].endswith(JOINED_SUFFIX)
+        joins_chunks = name == "joined" and ParsedId(state.ids[task]).is_joiner
         return bool(name) and not joins_chunks
 
     def _add(self, task: int) -> Group | None:
@@ -277,7 +278,7 @@ class Survey:
 
     @cached_property
     def _has_chunks(self) -> bool:
-        return any(end.endswith(JOINED_SUFFIX) for end in self._run.ends)
+        return any(ParsedId(end).is_joiner for end in self._run.ends)
 
     def _items_of(self, task: int, size: int, *, has_failed: bool) -> Iterator[tuple[bool, Sequence[int]]]:
         """Yield the items of a chunk that have an outcome, with whether it is a failure."""

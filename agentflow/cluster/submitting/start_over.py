@@ -30,6 +30,7 @@ import msgspec
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in
+from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepting import is_acceptable
@@ -74,9 +75,8 @@ def report_start_over(flow: Workflow, plan: Plan, cluster: object) -> None:
     """Log a warning for each map that starts over, and leave the trails of all."""
     maps: dict[str, list[TaskId]] = {}
     for task in plan.wanted:
-        name, bracket, _ = task.rpartition("[")
-        if bracket:
-            maps.setdefault(name, []).append(task)
+        if (stem := ParsedId(task).stem) is not None:
+            maps.setdefault(stem, []).append(task)
     entries, seeds = [], seeds_of(flow)
     for tasks in maps.values():
         if len(tasks) < TRAIL_ITEMS and tasks[0] not in seeds:
@@ -161,7 +161,7 @@ class _Map:
         self._function = reading_of(code).digest if code and code.co_name == "<lambda>" else self._name
         self._is_chunked = isinstance(self._fn, InBatches)
         self._with_row = _row_wrapper(self._fn) if flow.rows else None
-        self._rows_per_call = batch_sizes_in(flow).get(tasks[0].rpartition("[")[0], 1)
+        self._rows_per_call = batch_sizes_in(flow).get(ParsedId(tasks[0]).stem or "", 1)
         self._has_warned = False
 
     def report(self) -> list[tuple[Entry, list[bytes]]]:

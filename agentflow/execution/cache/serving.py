@@ -22,7 +22,8 @@ from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
-from agentflow.core.scheduling.handles import Call, item_position
+from agentflow.core.scheduling.handles import Call
+from agentflow.core.scheduling.task_ids import ParsedId, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
@@ -54,7 +55,7 @@ from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.batches import InBatches
-from agentflow.execution.submission.compile import ITEMS_SUFFIX, CallTable
+from agentflow.execution.submission.compile import CallTable
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue
@@ -302,7 +303,7 @@ class Serving:
         tallies = self._keys.tallies
         last_rows: dict[str, int] = {}
         for at, receipt in enumerate(receipts):
-            name = _map_of(self._ids[at])
+            name = ParsedId(self._ids[at]).stem or ""
             is_none = receipt.unstored_reason == reasons.RETURNED_NONE
             is_cacheable_row = name and self._kinds[at] in CALLS and (is_none or receipt.token)
             if not is_cacheable_row:
@@ -335,7 +336,7 @@ class Serving:
     def _has_hit_with_value(self, at: int, name: str) -> bool:
         """Return whether a row of a map that was found at submission has a value. No worker sees those rows."""
         keys = self._keys
-        hits = islice((task for task in keys.served if _map_of(task) == name), _HITS_SEARCHED)
+        hits = islice((task for task in keys.served if ParsedId(task).stem == name), _HITS_SEARCHED)
         wanted = [keys.calls[task].key(self._inputs(at)) for task in hits if task in keys.calls]
         found = keys.folder.find_all(set(wanted) - {b""}, is_used=False, refreshes=False)
         return any(self._is_value(at, each.entry.digest, None) for each in found.values())
@@ -581,12 +582,7 @@ def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     if kind is _CALL:
         return table.name_at(position)
     # The positions of a join refer to the workflow that its task returned, which has no call for it.
-    return "" if kind is TaskKind.JOIN else table.name_at(position).removesuffix(ITEMS_SUFFIX)
-
-
-def _map_of(task: TaskId) -> str:
-    """Return the id of the map to which a task belongs, or ""."""
-    return task.rpartition("[")[0]
+    return "" if kind is TaskKind.JOIN else ParsedId(table.name_at(position)).without_expander
 
 
 def _has_submitted_modules(placement: FunctionPlacement) -> bool:
