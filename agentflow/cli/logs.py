@@ -15,7 +15,7 @@ from agentflow.cli.operate import with_cluster
 from agentflow.cluster.api import backend_of
 from agentflow.cluster.cluster import Cluster
 from agentflow.core.control.runs import RunState
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import NoSuchTask
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.observe.tables.rows import final_output

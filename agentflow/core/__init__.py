@@ -26,5 +26,6 @@ The modules beside them:
 
 - `leases` defines what the trace records about locks.
 - `policy` has the constants for task priorities and worker load.
+- `task_ids` parses and builds the ids of tasks.
 - `record` is one entry of the trace, and `origin` the git commit of a workflow.
 """

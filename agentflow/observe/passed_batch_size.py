@@ -16,8 +16,8 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, batch_sizes_in
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.core.scheduling.workflow import calls_in
+from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.ids import TaskId
 from agentflow.introspection.lookup import is_a

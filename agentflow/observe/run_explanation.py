@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.ids import TaskId
 from agentflow.observe.diagnosis import diagnose_run, diagnose_task, snapshot_of
 from agentflow.observe.explaining import Explanation, Finding

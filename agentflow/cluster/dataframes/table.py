@@ -15,7 +15,7 @@ from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import Call, MapHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.core.scheduling.task_ids import expander_id, joiner_id
+from agentflow.core.task_ids import expander_id, joiner_id
 from agentflow.errors import AgentflowError
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper

@@ -31,7 +31,7 @@ from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter

@@ -21,7 +21,7 @@ from agentflow._util.text import a_kind, shorten
 from agentflow.cluster.integrations.dask_futures import DaskClients
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import item_id
+from agentflow.core.task_ids import item_id
 from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Refused
 from agentflow.execution.engines.dask_tasks import DaskCall, DaskData, DaskNode

@@ -23,7 +23,7 @@ from agentflow.cluster.streams.feeder import Batch, Feeder
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import item_id
+from agentflow.core.task_ids import item_id
 from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.joblib_calls import (
     CallBatch,

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from agentflow.cluster.run_check.survey import Survey
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.lookup import find_entries

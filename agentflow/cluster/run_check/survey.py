@@ -22,7 +22,7 @@ from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.core.nodes.orders import order_outside
 from agentflow.core.scheduling import Call
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import NoSuchTask
 from agentflow.execution.placement.locations import Location
 from agentflow.execution.submission.batches import InBatches, failed_item, outcomes_in

@@ -15,7 +15,7 @@ from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.placement.locations import Launch, Location
 from agentflow.execution.submission.batches import failed_item, outcomes_in

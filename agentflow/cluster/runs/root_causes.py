@@ -12,7 +12,7 @@ from agentflow.cluster.runs.run_items import items_of_dynamic_map
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.ids import RunId, TaskId
 
 

@@ -13,7 +13,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import MapHandle
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
+from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.ids import TaskId
 
 

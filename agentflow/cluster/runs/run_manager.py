@@ -59,9 +59,9 @@ from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.orders import order_again
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_ids import expander_id
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
+from agentflow.core.task_ids import expander_id
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,

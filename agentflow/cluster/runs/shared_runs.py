@@ -25,7 +25,7 @@ from agentflow.core.control.commands import SubmitRun, Tick
 from agentflow.core.control.runs import RunState
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import MapHandle, Workflow
-from agentflow.core.scheduling.task_ids import ParsedId, item_id
+from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
 from agentflow.execution.submission.compile import CallTable, task_id_of
 from agentflow.execution.submission.stored_flow import unpack_flow

@@ -15,7 +15,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in
-from agentflow.core.scheduling.task_ids import ParsedId, item_id, joiner_id
+from agentflow.core.task_ids import ParsedId, item_id, joiner_id
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
 from agentflow.execution.submission.batches import failed_item
 from agentflow.execution.task_context.current_task import current_task

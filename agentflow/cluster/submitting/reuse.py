@@ -22,8 +22,8 @@ from agentflow.cluster.submitting.handle_checks import handle_in
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
-from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
 from agentflow.core.scheduling.task_options import ids_of
+from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.observing.facts import describe_change

@@ -19,7 +19,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.definitions import (
     Definitions,

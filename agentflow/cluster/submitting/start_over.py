@@ -30,8 +30,8 @@ import msgspec
 from agentflow._util.text import seconds
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in
-from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.core.scheduling.workflow import call_in
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepting import is_acceptable
 from agentflow.execution.cache.entry_files import Entry, digest_of

@@ -30,7 +30,7 @@ from agentflow.core.control.runs import (
     extended,
     owned,
 )
-from agentflow.core.scheduling.task_ids import child_id, item_id, retried_id
+from agentflow.core.task_ids import child_id, item_id, retried_id
 from agentflow.ids import AttemptId, TaskId
 
 

@@ -32,8 +32,7 @@ The path from a function to a ready task:
 
 Read `tasks`, `handles` and `workflow` first, then `graph`, `queue` and `registry`, which are independent of
 each other. `memory_order` computes the order in which a cluster starts tasks, and `map_items` reads the
-items of a map, whose calls `call_columns` stores. `task_ids` parses and builds the ids of tasks, also for
-`core.control`. The package `formats` reads and writes workflows.
+items of a map, whose calls `call_columns` stores. The package `formats` reads and writes workflows.
 
 Supporting modules: `adjacency`, `graph_states` and `critical_path` for the graph, `queue_stats` for the
 queue, `workers` for the registry, `cron` for schedules, `call_limits` for `max_running=`, `rate_limit=` and

@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import Any
 
 from agentflow.core.scheduling.handles import Call
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.ids import TaskId
 
 

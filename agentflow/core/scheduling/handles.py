@@ -41,9 +41,8 @@ from agentflow.core.scheduling.argument_search import (
 )
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.suggestions import OF_HANDLE
-from agentflow.core.scheduling.task_ids import counted_id, part_id
-from agentflow.core.scheduling.task_ids import item_position as item_position
 from agentflow.core.scheduling.tasks import TaskNode
+from agentflow.core.task_ids import counted_id, part_id
 from agentflow.core.values.plain_data import CONTAINERS, PlainScan
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results

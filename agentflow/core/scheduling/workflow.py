@@ -52,7 +52,6 @@ from agentflow.core.scheduling.handles import (
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
-from agentflow.core.scheduling.task_ids import counted_id, item_position, numbered_ids, source_id
 from agentflow.core.scheduling.task_options import (
     OPTIONS,
     GivenOptions,
@@ -71,6 +70,7 @@ from agentflow.core.scheduling.tasks import (
     TaskNode,
     TriggerRule,
 )
+from agentflow.core.task_ids import counted_id, item_position, numbered_ids, source_id
 from agentflow.core.values.small_data import is_foreign, types_by_level
 from agentflow.errors import DuplicateTask, InvalidConfig, NoSuchTask
 from agentflow.ids import TaskId

@@ -12,7 +12,7 @@ import msgspec
 
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
-from agentflow.core.scheduling.task_ids import item_id
+from agentflow.core.task_ids import item_id
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import (

@@ -23,7 +23,7 @@ from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call
-from agentflow.core.scheduling.task_ids import ParsedId, item_position
+from agentflow.core.task_ids import ParsedId, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched

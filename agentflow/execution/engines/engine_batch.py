@@ -18,7 +18,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import attempts_of
 from agentflow.core.scheduling import TaskPriority
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.far_writes import FarFolder
 from agentflow.execution.cache.private_files import unlink

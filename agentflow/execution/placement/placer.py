@@ -27,7 +27,7 @@ from typing import Any
 from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig, Unpicklable
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.cache.fingerprints.code_origin import is_local

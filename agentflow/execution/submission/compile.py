@@ -33,10 +33,10 @@ from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
 from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId, expander_id
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
+from agentflow.core.task_ids import ParsedId, expander_id
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.observing.hints import Hints
@@ -56,8 +56,6 @@ from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.serialization.sent_classes import Classes, classes_in_use
-
-ITEMS_SUFFIX = "/items"
 
 NAME_CHARS = 100
 """The length to which the name of a function is shortened."""

@@ -28,7 +28,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter

@@ -11,7 +11,7 @@ import os
 from collections.abc import Callable
 from typing import Any, Final
 
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.execution.submission.compile import CallTable
 from agentflow.objects.files import RemoteFiles
 from agentflow.objects.shared_files import SharedFiles

@@ -22,8 +22,8 @@ from typing import Any, NamedTuple
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import item_ids
-from agentflow.core.scheduling.task_ids import item_position
 from agentflow.core.scheduling.workflow import nodes_in
+from agentflow.core.task_ids import item_position
 from agentflow.execution.cache.observing.new_generators import watch_new_generators
 from agentflow.execution.global_state import numpy_generator, python_generator
 from agentflow.execution.global_state.calls import call_here

@@ -26,8 +26,8 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId, expander_id, item_id
 from agentflow.core.scheduling.workflow import call_in, calls_in
+from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.joblib_calls import JoblibTask

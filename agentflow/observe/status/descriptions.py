@@ -18,8 +18,8 @@ from agentflow._util.text import shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.task_ids import ParsedId, item_id
 from agentflow.core.scheduling.workflow import calls_in
+from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.objects.base import Key
 from agentflow.observe.status.arguments import (
     Argument,

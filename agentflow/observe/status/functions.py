@@ -13,8 +13,8 @@ from agentflow.core.control.runs import RunState
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.core.scheduling.task_ids import ParsedId
 from agentflow.core.scheduling.workflow import calls_in
+from agentflow.core.task_ids import ParsedId
 from agentflow.ids import TaskId
 from agentflow.observe.status.statuses import AttemptStatus
 

@@ -20,7 +20,7 @@ from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import SETTLED, AttemptRow, StateCode
-from agentflow.core.scheduling.task_ids import ParsedId, item_id
+from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.runs import task_card
 from agentflow.notebook.live.runs.check_button import CheckButton

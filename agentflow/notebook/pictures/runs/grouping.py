@@ -19,7 +19,7 @@ from typing import Final
 
 import msgspec
 
-from agentflow.core.scheduling.task_ids import ParsedId, child_id, expander_id
+from agentflow.core.task_ids import ParsedId, child_id, expander_id
 from agentflow.notebook.graph_layout import levels
 from agentflow.notebook.pictures.runs.functions import abridged
 from agentflow.observe.status.functions import without_numbers

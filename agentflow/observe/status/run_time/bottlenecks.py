@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from agentflow._util.text import plural, seconds, short_repr
 from agentflow.backends.waiting import Cause, Reason
 from agentflow.core.control.commands import INTERRUPTED
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core.task_ids import ParsedId
 from agentflow.execution.placement.choice import SENT_BYTES_PER_SEC, START_SECS
 from agentflow.execution.placement.function_placement import RunsOn, Variables
 from agentflow.execution.telemetry.core_waits import WAITING_SHARE

@@ -4,8 +4,8 @@ import random
 
 import pytest
 
-from agentflow.core.scheduling import task_ids
-from agentflow.core.scheduling.task_ids import ParsedId
+from agentflow.core import task_ids
+from agentflow.core.task_ids import ParsedId
 
 PIECES = ["f", "é", "[", "]", "[3]", "/", "/items", "/all", ".", "-", "#", " ", "\n", "0", "12", "٣", "²"]
 
