@@ -469,6 +469,8 @@ class NodeLines:
         self._now: dict[NodeId, Stretch] = {}
         self._done: list[Stretch] = []
         self._custom = CustomMarks()
+        self._timeout: Incident | None = None
+        """The mark of the latest `sim.timeout`."""
 
     def take(self, record: Record) -> None:
         """Read the next record."""
@@ -501,7 +503,7 @@ class NodeLines:
             self._fault(record)
         elif kind in RANKS and (text := self._custom.text(record)):
             before = self.marks[-1] if self.marks else None
-            if kind == "timer" and before and before.node == node and before.text.startswith("timeout"):
+            if kind == "timer" and before and before is self._timeout and before.node == node:
                 self.marks.pop()  # the timer was fired by `sim.timeout`, so one mark is enough
             self._mark(record, text)
 
@@ -533,6 +535,8 @@ class NodeLines:
     def _fault(self, record: Record) -> None:
         if record.type != "network":
             self._mark(record, _fault_words(record))
+            if record.type == "timeout":
+                self._timeout = self.marks[-1]
             return
         after = dict(record.payload or {})
         # Without the initial settings, changes other than partitions cannot be detected.

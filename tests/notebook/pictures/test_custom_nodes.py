@@ -64,6 +64,22 @@ def test_decisions_log_lines_timers_and_what_users_say_have_words(read):
     assert "<title>a: decides x at 0.000 s</title>" in drawn
 
 
+def test_a_timer_replaces_the_mark_of_a_forced_timeout_but_not_a_log_line_that_looks_like_it():
+    class Waiter:
+        def on_start(self, ctx):
+            ctx.log("timeout is 5 s")
+            ctx.set_timer("patience", 5)
+
+        def on_timer(self, name, ctx):
+            ctx.set_timer("patience", 5)
+
+    sim = af.Simulation(nodes={"a": Waiter}, seed=1)
+    sim.run_for(6)
+    sim.timeout("a")
+    marks = [mark.text for mark in build_chart(sim).marks]
+    assert marks == ["timeout is 5 s", "timer patience", "timer patience"]
+
+
 def test_events_of_one_instant_have_a_place_each_in_their_order(read):
     sim = by_hand()
     seen = read(sim.diagram().svg())
