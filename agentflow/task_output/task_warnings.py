@@ -13,6 +13,7 @@ from collections.abc import Iterable
 from types import FrameType
 from typing import Any, Final
 
+from agentflow._util.templates import fields_in
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors.suspect_results import SuspectResults, warn_at
@@ -60,6 +61,9 @@ class ChangedCopy(SuspectResults):
 
 
 CHANGED_COPY: Final = ((__name__, ChangedCopy.__name__),)
+
+WRITES_TO: Final = "{function} writes to {rest}"
+"""The text of a `ChangedCopy`. A `TaskWarning` has no other field for the name of its function."""
 
 
 class SetUpWarning(SuspectResults):
@@ -145,8 +149,9 @@ class ShownWarnings:
 
     def show(self, warning: TaskWarning, *, is_filtered: bool) -> None:
         """Show a new warning. If it `is_filtered`, its task ran with this program's filters."""
-        # Such a text begins with the name of its function, and functions without a file may have the same line.
-        function = warning.text.partition(" ")[0] if warning.classes == CHANGED_COPY else ""
+        # Functions without a file may have the same line.
+        fields = fields_in(WRITES_TO, warning.text) if warning.classes == CHANGED_COPY else None
+        function = fields["function"] if fields else ""
         texts = self._texts.setdefault((warning.classes, warning.file, warning.line, function), set())
         if warning.text in texts or len(texts) == MAX_WARNINGS:
             return

@@ -48,7 +48,7 @@ from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, Links, pa
 from agentflow.objects.container_writes import change_container
 from agentflow.objects.sizes import is_pandas
 from agentflow.task_output.captured_output import show_in_task
-from agentflow.task_output.task_warnings import CHANGED_COPY
+from agentflow.task_output.task_warnings import CHANGED_COPY, WRITES_TO
 
 TIME_SHARE: Final = 0.01
 """The share of the elapsed time that the fingerprints for one function may take."""
@@ -257,7 +257,7 @@ class CopyWatch:
         function = name_of(self.callee)
         names = list(dict.fromkeys(map(_described, changed)))
         verb = "is" if len(names) == 1 else "are"
-        facts = f"{function} writes to {' and '.join(names)}, but the calls have copies, so yours {verb} unchanged"
+        facts = f"{' and '.join(names)}, but the calls have copies, so yours {verb} unchanged"
         values = [variable.read() for variable in changed]
         read = {name for fn in self._reached.functions for name in loaded_globals(fn.__code__)}
         if any(map(_has_generator, values)):
@@ -281,7 +281,7 @@ class CopyWatch:
             )
             if remedies.is_cached:
                 advice += f". After that, call cluster.cache.clear({function!r}), or its stored results are used again"
-        return facts + advice
+        return WRITES_TO.format(function=function, rest=facts + advice)
 
 
 def _is_unset(variable: Variable) -> bool:
