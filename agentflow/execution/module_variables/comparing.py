@@ -23,12 +23,17 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.patches import original_of
-from agentflow.execution.module_variables.per_process import entries_of, is_setting
+from agentflow.execution.module_variables.per_process import (
+    chosen_seed,
+    entries_of,
+    is_recent_time,
+    is_setting,
+)
 from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.uncopyable import CopyCheck
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.introspection.global_generators import given_seed, is_own_generator
+from agentflow.introspection.global_generators import is_own_generator
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, closure_of, wrapped_by
@@ -108,7 +113,9 @@ def _is_stream(value: Any) -> bool:
 
 
 def second_look(value: Any, modules: Collection[str], set_up: Collection[str]) -> bytes:
-    """Return a slower digest of a small value. It ignores the order of sets, and the attributes that are `set_up`.
+    """Return a slower digest of a small value. It ignores the order of sets, and some attributes.
+
+    Those are the attributes that are `set_up`, and timestamps such as `self.created = time.time()`.
 
     Examples
     --------
@@ -117,7 +124,7 @@ def second_look(value: Any, modules: Collection[str], set_up: Collection[str]) -
     """
     try:
         with with_class_versions():
-            return _Digest(modules, SMALL_BYTES, set_up).of(value, is_canonical=True).digest
+            return _Digest(modules, SMALL_BYTES, set_up, is_canonical=True).of(value).digest
     except Exception:  # as in `fingerprint`
         return outline(value, set_up)
 
@@ -146,23 +153,31 @@ def outline(value: Any, set_up: Collection[str] = (), depth: int = 2) -> bytes:
 class _Digest:
     """Takes one fingerprint. It is also the file of its pickler."""
 
-    def __init__(self, modules: Collection[str], limit_bytes: float, set_up: Collection[str] = ()) -> None:
+    def __init__(
+        self,
+        modules: Collection[str],
+        limit_bytes: float,
+        set_up: Collection[str] = (),
+        *,
+        is_canonical: bool = False,
+    ) -> None:
         self.weight_bytes = 0.0
         self.code: list[Any] = []
         self._limit_bytes = limit_bytes
         self._set_up = frozenset(set_up)
+        self._is_canonical = is_canonical
         self._hash = hashlib.sha256()
         self._is_complete = True
         self._singletons = _Singletons(modules)
         self._strict_check = CopyCheck(is_strict=True)
         self._library_check = CopyCheck(is_strict=False)
 
-    def of(self, value: Any, *, is_canonical: bool = False) -> Fingerprint:
+    def of(self, value: Any) -> Fingerprint:
         if type(value) in SCALARS:  # making a pickler takes longer than the rest
             self.write(pickle.dumps(value))
         else:
             pickler: Any = pickler_with(self._reduce, self, self._add_buffer)
-            if is_canonical:
+            if self._is_canonical:
                 pickler.persistent_id = _in_order
             pickler.fast = _is_flat(value)
             pickler.dump(value)
@@ -193,18 +208,20 @@ class _Digest:
         self._spend(_OBJECT_BYTES)
         if is_own_generator(obj):
             self._is_complete = False
-            return _described(type(obj).__name__, given_seed(obj))
+            return _described(type(obj).__name__, chosen_seed(obj))
         if reference := self._singletons.reduce(obj):
             self.code += filter(None, [wrapped_by(obj)])
             return reference
         if (
-            self._set_up
+            self._is_canonical
             and is_local(type(obj).__module__)
             and hasattr(obj, "__dict__")
             and not isinstance(obj, _SPECIAL)
         ):
-            others = {name: part for name, part in vars(obj).items() if name not in self._set_up}
-            return _described(type(obj), others)
+            times = {name for name, part in vars(obj).items() if type(part) is float and is_recent_time(part)}
+            if ignored := self._set_up | times:
+                others = {name: part for name, part in vars(obj).items() if name not in ignored}
+                return _described(type(obj), others)
         # A library leaves out of a pickle what its copy does not need.
         check = self._strict_check if is_local(type(obj).__module__) else self._library_check
         if culprit := check.culprit_in_object(obj):

@@ -6,6 +6,7 @@ import os
 import re
 import stat
 import tempfile
+import time
 import uuid
 from pathlib import Path, PurePath
 from types import SimpleNamespace
@@ -13,11 +14,17 @@ from typing import Any, Final, TypeAlias
 
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.introspection.attributes import own_attributes
+from agentflow.introspection.global_generators import given_seed
 
 SETTING_DIGITS: Final = 6
 """A float with more significant digits is taken for a time or a measurement. People write shorter ones."""
 
 _RANDOM_UUID: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+
+_CLOCK_UNITS: Final = (1, 10**3, 10**6, 10**9)
+"""The units per second in which programs read the clock."""
+
+_YEAR_SECS: Final = 365 * 24 * 3600
 
 _MAX_ENTRIES: Final = 256
 
@@ -71,6 +78,27 @@ def settings_in(value: Any, depth: int = 3) -> Settings:
         elif depth > 1:
             found |= {(name, *path): inner for path, inner in settings_in(entry, depth - 1).items()}
     return found
+
+
+def is_recent_time(number: float) -> bool:
+    """Return whether a number may have been read from the clock while this program ran.
+
+    Examples
+    --------
+    >>> list(map(is_recent_time, [time.time(), time.time_ns(), time.time() + 3600, 20_240_229]))
+    [True, True, False, False]
+    """
+    now = time.time()
+    # The extra second allows for rounding.
+    return any(now - _YEAR_SECS < number / unit < now + 1 for unit in _CLOCK_UNITS)
+
+
+def chosen_seed(generator: Any) -> int | None:
+    """Return the `given_seed` of a generator, unless it is the time or the process id, which give each process its own."""
+    seed = given_seed(generator)
+    if seed is None or seed == os.getpid() or is_recent_time(seed):
+        return None
+    return seed
 
 
 def belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
