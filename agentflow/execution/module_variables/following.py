@@ -23,7 +23,12 @@ from agentflow.execution.module_variables.finding import (
     import_module,
     is_blank,
 )
-from agentflow.execution.module_variables.per_process import Settings, belongs_to_process, settings_in
+from agentflow.execution.module_variables.per_process import (
+    Settings,
+    belongs_to_process,
+    is_unique_name,
+    settings_in,
+)
 from agentflow.execution.placement.blobs import Blob, read_blob
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT
@@ -199,7 +204,9 @@ class _Follower:
                 if offer.kept is Kept.NEVER and offer.is_named:
                     differences.unsent.append(Unsent(offer.variable, obstacle))
                 continue
-            if not (is_first and belongs_to_process(state.original, value, offers.program_pid)):
+            if not (
+                is_first and _differs_by_import(offer.variable, state.original, value, offers.program_pid)
+            ):
                 offer.variable.write(value)
             state.version = version
             state.initial = _initial(offer)
@@ -247,6 +254,14 @@ def _is_kept(offer: Offer, state: _State, modules: Collection[str], *, is_first:
     if offer.kept is Kept.IF_EMPTY:
         return is_blank(state.initial) and isinstance(state.initial, FILLABLE)
     return offer.kept is Kept.ALWAYS or (offer.kept is Kept.IF_BLANK and is_blank(state.initial))
+
+
+def _differs_by_import(variable: ModuleVariable, own: Any, offered: Any, program_pid: int) -> bool:
+    """Return whether each import makes a value for its process, so that the program has probably not assigned its own."""
+    if belongs_to_process(own, offered, program_pid):
+        return True
+    is_global = len(variable.path) == 1
+    return is_global and is_unique_name(own, offered, variable.owner.__file__, variable.name)
 
 
 def _value_of(offer: Offer, state: _State, modules: Collection[str]) -> tuple[Any, str]:

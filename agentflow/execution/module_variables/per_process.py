@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import re
 import stat
@@ -15,11 +16,17 @@ from typing import Any, Final, TypeAlias
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.introspection.attributes import own_attributes
 from agentflow.introspection.global_generators import given_seed
+from agentflow.introspection.source import parsed
 
 SETTING_DIGITS: Final = 6
 """A float with more significant digits is taken for a time or a measurement. People write shorter ones."""
 
 _RANDOM_UUID: Final = re.compile(r"[0-9a-f]{8}-?[0-9a-f]{4}-?4[0-9a-f]{3}-?[89ab][0-9a-f]{3}-?[0-9a-f]{12}")
+
+_UNIQUE_SOURCES: Final = frozenset(
+    {"getpid", "mkdtemp", "token_bytes", "token_hex", "token_urlsafe", "urandom", "uuid1", "uuid4"}
+)
+"""The functions from which a module makes a name that no other process has."""
 
 _CLOCK_UNITS: Final = (1, 10**3, 10**6, 10**9)
 """The units per second in which programs read the clock."""
@@ -126,3 +133,27 @@ def _is_temporary(path: str) -> bool:
         return False
     made = Path(folder, path.removeprefix(folder + os.sep).partition(os.sep)[0])
     return made.exists() and not made.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO)
+
+
+def is_unique_name(own: Any, offered: Any, file: str, name: str) -> bool:
+    """Return whether two values may both come from a statement such as `PREFIX = uuid4().hex[:8]` in a module's file.
+
+    Such a value cannot be told by its looks from one that a person has chosen. One of another length was assigned.
+    """
+    if type(own) is not type(offered) or not isinstance(own, str | bytes | PurePath):
+        return False
+    if len(os.fspath(own)) != len(os.fspath(offered)):
+        return False
+    tree, _ = parsed(file)
+    for statement in ast.iter_child_nodes(tree):
+        if isinstance(statement, ast.Assign | ast.AnnAssign):
+            nodes = list(ast.walk(statement))
+            assigned = {
+                node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)
+            }
+            called = {
+                ast.unparse(node.func).rpartition(".")[2] for node in nodes if isinstance(node, ast.Call)
+            }
+            if name in assigned and called & _UNIQUE_SOURCES:
+                return True
+    return False

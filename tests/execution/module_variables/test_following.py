@@ -273,6 +273,8 @@ UNTOUCHED = {
     "a stream": "from sys import stdout as thing",
     "a set within an object": "class A: pass\nthing = A()\nthing.words = set(map(str, range(50)))",
     "a UUID": "import uuid\nthing = f'part-{uuid.uuid4()}.txt'",
+    "a part of a UUID": "import uuid\nthing = uuid.uuid4().hex[:8]",
+    "a token": "from secrets import token_hex\nthing: str = f'job-{token_hex(4)}'",
     "a decorator's object": "import functools, time\nclass A:\n def __init__(self, fn):\n  functools.update_wrapper(self, fn)\n"
     "  self.at = time.time()\n def __call__(self): pass\n@A\ndef thing(): pass",
     "a logger": "import logging\nthing = logging.getLogger(__name__)",
@@ -290,6 +292,13 @@ def test_a_process_keeps_its_own_value_of_what_the_program_has_not_touched(proje
     assert project.map(cluster, "config.use", [0]) == ([True], [])
     assert project.get("config.use(0)")
     project.run("getattr(getattr(config, 'holder', None), 'close', int)()")
+
+
+def test_a_name_that_the_program_has_chosen_replaces_a_random_one(project, cluster):
+    source = "import secrets\nPREFIX = secrets.token_hex(4)\nCOMMIT = 'c3ecd5c6'\n"
+    project.write(config=source + "def use(_): return PREFIX, COMMIT")
+    project.run("config.PREFIX, config.COMMIT = 'test', '8bc08191'")
+    assert project.map(cluster, "config.use", [0]) == ([("test", "8bc08191")], [])
 
 
 def test_a_generator_that_the_program_has_seeded_arrives(project, cluster):
