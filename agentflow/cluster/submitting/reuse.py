@@ -111,11 +111,13 @@ def reusable(
 
     # No fingerprint covers the globals that an initializer sets in another process.
     is_given_handle = settings.initializer and has_handles() and handle_in(settings.initializer.call)
+    # A call that only computes may get an object that reads files, so the whole workflow counts.
+    may_use_files = hints.needs_observation
 
     def holds(task: TaskId, earlier: TaskId) -> bool:
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
         call, counterpart = flow.calls[task], maps.get(task) or same[task]
-        if counterpart in tables.uncached:  # its files were not observed
+        if counterpart in tables.uncached and may_use_files:  # they were not observed
             if flow.tasks[task].cache:
                 rerun_reasons[task] = _OPTED_OUT
             return False

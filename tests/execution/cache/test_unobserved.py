@@ -120,6 +120,13 @@ def test_a_result_is_not_reused_after_the_option_is_removed(sim, path, is_dynami
 
 
 @pytest.mark.filterwarnings("error")
+def test_calls_that_only_compute_are_reused_after_the_option_is_removed(sim):
+    first = sim.map(lambda n: n * n, [1, 2], cache=False).wait()
+    second = sim.map(lambda n: n * n, [1, 2, 3], reuse=first).wait()
+    assert len(second.frames.attempts()) == 1
+
+
+@pytest.mark.filterwarnings("error")
 def test_a_map_that_keeps_the_option_runs_again_without_a_warning(sim, path):
     flow = af.Workflow()
     flow.map(read, flow.add(list, [path]), cache=False)
