@@ -13,6 +13,9 @@ from typing import Any, Final, NamedTuple
 MAX_RETRY_AFTER_SECS: Final = 3600.0
 """A longer `Retry-After` counts as this."""
 
+MAX_PAUSE_SECS: Final = 60.0
+"""A function pauses only for a `Retry-After` up to this. It may also call other services, as a crawler does."""
+
 _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
 """RFC 9110 has only whole seconds, but some services send fractions."""
 
@@ -21,7 +24,7 @@ _KEPT: Final = "_agentflow_http_reply"
 
 
 class HttpReply(NamedTuple):
-    """What a service has answered. The status is 0 if it is unknown, and the wait None if there is no valid header."""
+    """What a service has answered. The status is 0 if it is unknown, and the wait None unless it calls for a pause."""
 
     status: int = 0
     retry_after_secs: float | None = None
@@ -98,7 +101,10 @@ def _reply_in(response: object) -> HttpReply:
     headers = _headers_of(response)
     if "retry-after" not in headers:
         return HttpReply(status)
-    return HttpReply(status, retry_after_secs(headers["retry-after"], headers.get("date", "")))
+    secs = retry_after_secs(headers["retry-after"], headers.get("date", ""))
+    if secs is None or secs > MAX_PAUSE_SECS:
+        return HttpReply(status)
+    return HttpReply(status, secs)
 
 
 def _headers_of(response: Any) -> dict[str, str]:

@@ -42,6 +42,12 @@ def test_another_lambda_and_a_call_without_retries_are_not_held(sim):
     assert sim.now < 30
 
 
+def test_a_wait_of_more_than_a_minute_holds_no_call(sim):
+    run = sim.map(refused_once, range(3), secs=3600, retries=1, max_running=1)
+    assert run.result() == [0, 1, 2]
+    assert sim.now < 30
+
+
 def test_not_yet_postpones_only_its_own_task(sim):
     def ask(row):
         try:
