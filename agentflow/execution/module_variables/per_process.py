@@ -113,6 +113,8 @@ def belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
 
     Processes that shared such a value would overwrite each other's files.
     """
+    if type(own) is type(offered) is tempfile.TemporaryDirectory:
+        return belongs_to_process(own.name, offered.name, program_pid)
     if (
         type(own) is not type(offered)
         or not isinstance(own, int | str | PurePath | uuid.UUID)

@@ -280,6 +280,8 @@ UNTOUCHED = {
     "a logger": "import logging\nthing = logging.getLogger(__name__)",
     "a table of lambdas": "thing = {'a': lambda: thing}",
     "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nholder.close = holder.cleanup\nthing = os.path.join(holder.name, 'a')",
+    "a TemporaryDirectory": "import tempfile, types\nthing = tempfile.TemporaryDirectory()\n"
+    "holder = types.SimpleNamespace(close=thing.cleanup)",
     "a large array": "import numpy\nthing = numpy.arange(100_000)",
 }
 
