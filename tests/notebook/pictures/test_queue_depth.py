@@ -88,6 +88,13 @@ def test_the_panel_the_picture_and_matplotlib_have_one_window_scale_ticks_and_le
     assert chart.note in texts(sim.plot.queue().svg())
 
 
+def test_limits_that_are_set_afterwards_show_the_whole_depth_of_the_earlier_work(lesson):
+    sim, _ = lesson
+    ax = sim.plot.queue(ax=Figure().add_subplot())
+    ax.set_xlim(0, sim.now)
+    assert ax.get_ylim()[1] > 80
+
+
 def test_an_axis_with_limits_of_its_own_shows_the_earlier_work(lesson):
     sim, _ = lesson
     limited = Figure().add_subplot(xlim=(0, sim.now))

@@ -74,6 +74,8 @@ def _show_window(ax: Any, chart: QueueChart) -> None:
     # With `auto`, whatever the caller adds to the axis still comes into view.
     ax.set_xlim(chart.begin, chart.end, auto=True)
     ax.set_ylim(0, chart.peak, auto=True)
+    # The queue may have been deeper in an interval that the caller chooses afterwards.
+    ax.callbacks.connect("xlim_changed", _fit_depth)
     ax.xaxis.set_major_locator(_Ticks(time_ticks))
     if chart.note:
         ax.set_xlabel(f"{ax.get_xlabel()}\n{chart.note}")
@@ -90,6 +92,10 @@ def _show_window(ax: Any, chart: QueueChart) -> None:
             color=NEUTRAL_INK,
             fontsize=LABEL_POINTS,
         )
+
+
+def _fit_depth(ax: Any) -> None:
+    ax.autoscale_view(scalex=False)
 
 
 class _Ticks(Locator):
