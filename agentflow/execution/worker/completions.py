@@ -41,6 +41,7 @@ from agentflow.errors import (
     TaskSkipped,
     Unpicklable,
 )
+from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observed
 from agentflow.execution.cache.pending import PendingEntries
 from agentflow.execution.cache.run_facts import hints_of_returned, keep_findings
@@ -432,6 +433,9 @@ class Completer:
             return
         if self._max_result_bytes is not None and size_bytes(plain_value(value)) > self._max_result_bytes:
             return  # its task would have failed
+        # A program that cancels a call may also create a file that tells it to stop, and remove that before the next run.
+        if findings is not None and describe_change(findings.facts):
+            return
         serving = Serving(self._objects, [order], start.table)
         serving.record_late(value, outcome.finished - outcome.started, findings, start, pending)
 

@@ -1,6 +1,7 @@
 """A call that returns after its cancellation or its timeout is stored, unless it may have been cut short."""
 
 import asyncio
+import os
 import subprocess
 import sys
 import threading
@@ -136,6 +137,23 @@ def test_a_call_that_returns_after_its_cancellation_is_stored(cluster, service, 
     service.cancel(cluster.submit(fn, 0, **options))
     service.answer()
     assert cluster.submit(fn, 0, **options).result(timeout=SOON) == "late"
+
+
+@paid
+def stops_at_a_file():
+    if not os.path.exists("stop"):
+        SERVICE.ask(0)
+    return "partial" if os.path.exists("stop") else "whole"
+
+
+def test_a_cancelled_call_that_a_new_file_has_stopped_is_not_stored(cluster, service, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    stop = tmp_path / "stop"
+    service.cancel(cluster.submit(stops_at_a_file))
+    stop.touch()
+    service.answer()
+    stop.unlink()
+    assert cluster.submit(stops_at_a_file).result(timeout=SOON) == "whole"
 
 
 def test_a_late_result_from_the_users_thread_pool_is_stored(tmp_path, service):
