@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.introspection.attributes import own_attributes
 from agentflow.introspection.global_generators import given_seed
+from agentflow.introspection.reach import SCALARS
 from agentflow.introspection.source import parsed
 
 SETTING_DIGITS: Final = 6
@@ -115,6 +116,11 @@ def belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
     """
     if type(own) is type(offered) is tempfile.TemporaryDirectory:
         return belongs_to_process(own.name, offered.name, program_pid)
+    if type(own) is type(offered) is dict and list(own) == list(offered):
+        differing = [key for key in own if not _is_same_plain_value(own[key], offered[key])]
+        return bool(differing) and all(
+            belongs_to_process(own[key], offered[key], program_pid) for key in differing
+        )
     if (
         type(own) is not type(offered)
         or not isinstance(own, int | str | PurePath | uuid.UUID)
@@ -126,6 +132,11 @@ def belongs_to_process(own: Any, offered: Any, program_pid: int) -> bool:
     if _RANDOM_UUID.sub("", str(own)) == _RANDOM_UUID.sub("", str(offered)):
         return len(str(own)) == len(str(offered))
     return len(str(own)) == len(str(offered)) and _is_temporary(str(own)) and _is_temporary(str(offered))
+
+
+def _is_same_plain_value(own: Any, offered: Any) -> bool:
+    is_plain = type(own) in SCALARS or isinstance(own, PurePath)
+    return is_plain and type(own) is type(offered) and own == offered
 
 
 def _is_temporary(path: str) -> bool:

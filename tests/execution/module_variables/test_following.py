@@ -282,6 +282,7 @@ UNTOUCHED = {
     "a temporary folder": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nholder.close = holder.cleanup\nthing = os.path.join(holder.name, 'a')",
     "a TemporaryDirectory": "import tempfile, types\nthing = tempfile.TemporaryDirectory()\n"
     "holder = types.SimpleNamespace(close=thing.cleanup)",
+    "a process id in a dict": "import os\nthing = {'rate': 2, 'scratch': f'work-{os.getpid()}.txt'}",
     "a large array": "import numpy\nthing = numpy.arange(100_000)",
 }
 
