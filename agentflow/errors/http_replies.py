@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 MAX_RETRY_AFTER_SECS: Final = 3600.0
 """A longer `Retry-After` counts as this."""
 
-MAX_PAUSE_SECS: Final = 60.0
-"""A function pauses only for a `Retry-After` up to this. It may also call other services, as a crawler does."""
+MAINTENANCE_SECS: Final = 300.0
+"""A 503 with a longer `Retry-After` causes no pause. One site is down, and the function may call others, as a crawler does."""
 
 _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
 """RFC 9110 has only whole seconds, but some services send fractions."""
@@ -102,9 +102,8 @@ def _reply_in(response: object) -> HttpReply:
     if "retry-after" not in headers:
         return HttpReply(status)
     secs = retry_after_secs(headers["retry-after"], headers.get("date", ""))
-    if secs is None or secs > MAX_PAUSE_SECS:
-        return HttpReply(status)
-    return HttpReply(status, secs)
+    is_maintenance = status == 503 and secs is not None and secs > MAINTENANCE_SECS
+    return HttpReply(status, None if is_maintenance else secs)
 
 
 def _headers_of(response: Any) -> dict[str, str]:

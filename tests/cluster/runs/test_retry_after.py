@@ -42,10 +42,17 @@ def test_another_lambda_and_a_call_without_retries_are_not_held(sim):
     assert sim.now < 30
 
 
-def test_a_wait_of_more_than_a_minute_holds_no_call(sim):
-    run = sim.map(refused_once, range(3), secs=3600, retries=1, max_running=1)
-    assert run.result() == [0, 1, 2]
-    assert sim.now < 30
+@pytest.mark.parametrize(
+    ("status", "secs", "pauses"), [(429, 600, True), (503, 120, True), (503, 600, False)]
+)
+def test_only_the_long_maintenance_of_a_site_holds_no_call(sim, status, secs, pauses):
+    def fetch(row):
+        if row == 0 and af.current_task().number == 1:
+            raise HTTPError("https://example.org", status, "Later", {"Retry-After": str(secs)}, None)
+        return row
+
+    assert sim.map(fetch, range(3), retries=1, max_running=1).result(timeout=1000) == [0, 1, 2]
+    assert (sim.now > secs) == pauses
 
 
 def test_not_yet_postpones_only_its_own_task(sim):
