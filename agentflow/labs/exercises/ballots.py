@@ -1,8 +1,22 @@
 """Runs the ballots of any Paxos solution phase by phase, as an adversary's script dictates.
 
 A script only delays, repeats and drops messages, advances clocks and restarts nodes, and only decisions are judged, so a
-correct solution passes every script. Phases are recognized by causality: a proposer's first messages are its prepare
-request, and its next messages of another form are its proposal.
+correct solution passes every script. It names nodes by *roles*, which the seed assigns.
+
+A student chooses the messages, so phases are recognized by causality. A message's *text* is its printed payload, and its
+*form* is that text without numbers. A proposer's first messages are its prepare request, and its next messages of another
+form are its proposal. Another text of the same form is a retry, and the same text is a retransmission.
+
+For example, `ballot("ab")` on three nodes, if each role is the node of that name:
+
+1. `propose("a")`: the user of a proposes 'u', and a sends `('PREPARE', 1)` to all nodes. So `('PREPARE', )` is the form
+   of its prepare requests.
+2. `_round_trip`: only a and b get that request, and a gets their promises. It sends `('ACCEPT', 1, 'u')`, whose form is
+   new, so `prepare` returns it as the proposal. Had b refused, a would have sent `('PREPARE', 2)`, at once or after a
+   timeout, and this step would be repeated.
+3. `accept(proposal, "ab")`: a and b get the proposal, and a gets their replies and decides.
+
+The messages to c are still in flight, and the script may deliver them later.
 """
 
 from __future__ import annotations
@@ -41,6 +55,10 @@ TIMEOUTS: Final = 200
 REPEATS: Final = 8
 """The most old messages that a node gets at once."""
 
+SKEW_FACTOR: Final = 10
+"""A node may back off in proportion to the time that a script made it wait, so it gets this multiple of that to decide."""
+
+ROLES: Final = "abcde"
 VALUES: Final = "uvwxyz"
 ALL: Final = slice(None)
 NUMBER: Final = re.compile(r"\d+(?:\.\d+)?")
@@ -72,8 +90,7 @@ def play(rule: Rule, node: Any, seed: int) -> None:
             script.run(ballots)
             sim = ballots.schedule.sim
             if ballots.survivors:
-                # A node may have backed off in proportion to the time that the script made it wait.
-                within = DECISION_SECS + 10 * round(ballots.schedule.skew_secs_max)
+                within = DECISION_SECS + SKEW_FACTOR * round(ballots.schedule.skew_secs_max)
                 require_decisions(sim, ballots.survivors, ballots.describe(), rule.advice, within)
             # Advice on progress does not explain a wrong decision.
             require_safety(sim, ballots.describe(), "" if ballots.survivors else rule.advice)
@@ -113,21 +130,18 @@ class Ballots:
     """
 
     def __init__(self, node: Any, seed: int, size: int, *, restarts: bool, part: slice) -> None:
-        names = random.Random(seed // 2).sample("abcde"[:size], size)
-        self._order = -1 if seed % 2 else 1
-        self._names = {
-            role: "abcde"[:size][:: self._order]["abcde".index(name)]
-            for role, name in zip("abcde", names, strict=False)
-        }
+        self._order = -1 if _is_mirrored(seed) else 1
+        self._names = _names_by_role(seed, size)
         self._values = itertools.cycle(VALUES[:: self._order])
         self._restarts = restarts
         self._part = part
         self._prepare_forms: dict[str, set[str]] = {}
+        """By proposer, the forms of its prepare request."""
         self._requests: dict[str, set[str]] = {}
         """By proposer, the texts of its latest request in either phase."""
         self._steps: list[str] = []
         self._text_by_message: dict[int, str] = {}
-        self.schedule = Schedule(node, seed, sorted(names))
+        self.schedule = Schedule(node, seed, sorted(self._names.values()))
         self._old = OldMessages(self.schedule.sim, random.Random(seed))
         self.twice = False
         """Whether each message arrives twice."""
@@ -198,9 +212,12 @@ class Ballots:
             if not sent:
                 break
             self.request = sent
-            sent = self.send(self.send(sent, roles), role) or self.propose(role)
+            sent = self._round_trip(sent, roles, proposer=role)
+            if not sent:  # the proposer waits for more promises, so let it time out
+                sent = self.propose(role)
             self._requests[name] = self._texts(sent)
-            if self._forms(sent) - self._prepare_forms[name]:
+            is_proposal = bool(self._forms(sent) - self._prepare_forms[name])
+            if is_proposal:
                 self._note(f"{self._list(roles)} answer it")
                 return sent
         self._note(f"only {self._list(roles)} answer it")
@@ -248,7 +265,7 @@ class Ballots:
         """Make an isolated proposer raise its ballot number; return what it sends after its last reply to itself."""
         sent = []
         for _ in range(TRIES):
-            sent = self.send(self.send(self.propose(role), role), role)
+            sent = self._round_trip(self.propose(role), role, proposer=role)
         return sent
 
     def wait(self, role: str) -> list[Record]:
@@ -299,10 +316,16 @@ class Ballots:
         """Return the numbers in the text of a request, which presumably make up its ballot number."""
         return [float(number) for text in self._texts(request[:1]) for number in NUMBER.findall(text)]
 
+    def _round_trip(self, request: Sequence[Record], roles: str, *, proposer: str) -> list[Record]:
+        """Deliver a request to these nodes, and their replies to the role `proposer`; return what that sends next."""
+        replies = self.send(request, roles)
+        return self.send(replies, proposer)
+
     def _next_request(self, name: str, first: list[Record]) -> list[Record]:
         """Wait for a proposer's next request to other nodes. If it only retransmits, return its last one."""
         request: list[Record] = []
         for sent in itertools.chain([first], self._timeouts(name, RETRY_SECS)):
+            # A proposer may ask its own acceptor before it asks the others.
             for _ in range(TRIES):
                 if any(each.destination != name for each in sent):
                     break
@@ -355,3 +378,21 @@ class Ballots:
     def _forms(self, messages: Iterable[Record]) -> set[str]:
         """Return the messages' texts without numbers, because a retry changes only those."""
         return {NUMBER.sub("", text) for text in self._texts(messages)}
+
+
+def _names_by_role(seed: int, size: int) -> dict[str, str]:
+    """Return the name of the node that has each role.
+
+    Examples
+    --------
+    >>> _names_by_role(0, 3), _names_by_role(1, 3)
+    ({'a': 'b', 'b': 'c', 'c': 'a'}, {'a': 'b', 'b': 'a', 'c': 'c'})
+    """
+    roles = ROLES[:size]
+    names = roles[::-1] if _is_mirrored(seed) else roles
+    shuffled = random.Random(seed // 2).sample(names, size)
+    return dict(zip(roles, shuffled, strict=True))
+
+
+def _is_mirrored(seed: int) -> bool:
+    return seed % 2 == 1
