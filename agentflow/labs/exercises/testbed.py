@@ -339,7 +339,14 @@ class Testbed:
         """Run an operation to its end."""
         self.begin(client, function, key, value)
         self.finish(client, seconds=seconds)
-        self.run(0.001)  # so that the next operation does not overlap this one
+        self.separate_operations()
+
+    def separate_operations(self) -> None:
+        """Let a moment pass, so that the next operation begins after the finished ones.
+
+        At the same instant they would overlap in the history, and a stale read would be linearizable.
+        """
+        self.run(0.001)
 
     def keep_busy(self, clients: Iterable[str], keys: Sequence[int]) -> None:
         """Have clients run random operations, one after the other, while time passes."""

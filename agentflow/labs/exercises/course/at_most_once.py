@@ -224,7 +224,7 @@ def _call_among_old_results(
     bed.begin("c1", function, key, text)
     bed.deliver_copies(results)
     bed.finish("c1")
-    bed.run(0.001)  # so that the next operation does not overlap this one
+    bed.separate_operations()
 
 
 def _repeat_calls(bed: Testbed, calls: list[Record], keys: Iterable[int]) -> None:

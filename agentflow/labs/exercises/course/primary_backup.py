@@ -204,7 +204,7 @@ def _reply_without_backup(bed: _Service, primary: str) -> None:
         bed.begin("c1", "append", 0)
         bed.until(partial(bed.messages, ["c1"], [primary], before), 10)
         bed.expect(lambda: not bed.waiting, 0.02, f"{primary}, which has no backup, did not reply to c1")
-        bed.run(0.001)  # so that the next operation does not overlap this one
+        bed.separate_operations()
 
 
 def _pings(bed: _Service) -> None:

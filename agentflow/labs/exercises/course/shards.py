@@ -137,7 +137,7 @@ def _first_configurations(bed: ShardsTestbed) -> None:
     bed.run(POLL_SECS)
     bed.undelay(("controller", "c1"))
     bed.finish("c1")
-    bed.run(0.001)  # so that the read does not overlap the append
+    bed.separate_operations()
     bed.split(["c2"], members("g1"))
     bed.call("c2", "get", 0)
     bed.split()
@@ -237,7 +237,7 @@ def _old_owner(node: Any, seed: int) -> None:
     bed.split()
     bed.clocks(1, "c2", "c3")
     bed.finish(*bed.clients)
-    bed.run(0.001)  # so that the read does not overlap the append
+    bed.separate_operations()
     bed.call("c2", "get", bed.shards_of("g2")[0])
     bed = ShardsTestbed(node, seed, clients=3).fill()
     _outdated_clients(bed)
@@ -258,7 +258,7 @@ def _outdated_clients(bed: ShardsTestbed) -> None:
     bed.run(POLL_SECS)
     bed.split()
     bed.finish("c1", "c3")
-    bed.run(0.001)  # so that the read does not overlap the append
+    bed.separate_operations()
     bed.call("c2", "get", shard)
 
 
@@ -629,7 +629,7 @@ def _return_during_leave(bed: ShardsTestbed) -> None:
     bed.begin("c1", "get", shard)
     # A group that finishes one configuration before it begins the next may wait for g2.
     if bed.until(lambda: "c1" not in bed.waiting, 2 * POLL_SECS):
-        bed.run(0.001)  # so that the next operation does not overlap this one
+        bed.separate_operations()
         bed.lose_results("append", {"c2": shard})
     bed.undelay(*of_old_owner)
 

@@ -133,7 +133,7 @@ class ShardsTestbed(Testbed):
         self.clocks(1, *keys)
         self.finish(*keys)
         self.undelay(*(link for link in links(servers, list(keys)) if link not in of_owners))
-        self.run(0.001)  # so that the reads do not overlap the calls
+        self.separate_operations()
         for key in keys.values():
             self.call("c1", "get", key)
 
@@ -231,7 +231,7 @@ class ShardsTestbed(Testbed):
             self.finish("c1")
             self.hold_groups()
         self.undelay(*of_old_owner)
-        self.run(0.001)  # so that the next operation does not overlap this one
+        self.separate_operations()
         return types
 
     def pass_only(self, types: Container[str], seconds: float) -> None:

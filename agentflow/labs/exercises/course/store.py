@@ -358,7 +358,7 @@ def _crashed_leaders(bed: StoreTestbed) -> None:
         bed.begin("c1", "append", 0)
         bed.finish("c1")
         bed.kill(bed.raft.leader(bed.servers) or bed.servers[0])
-        bed.run(0.001)
+        bed.separate_operations()
         bed.call("c2", "get", 0)
         bed.repair()
     *voters, last = sorted(bed.servers)  # a client must try every server
@@ -396,7 +396,7 @@ def _write_unannounced(bed: StoreTestbed, leader: str, heir: str) -> list[Record
     bed.connect(bed.without(heir), bed.without(heir))
     bed.deliver_copies(bed.messages(bed.without(heir, *CLIENTS), [leader], since))
     bed.finish("c1")
-    bed.run(0.001)
+    bed.separate_operations()
     return entries
 
 

@@ -80,7 +80,7 @@ class StoreTestbed(Testbed):
         self.connect(self.names, self.names)
         self.repair()
         self.finish(*CLIENTS)
-        self.run(0.001)  # so that the next operation does not overlap them
+        self.separate_operations()
 
     def expect_short_logs(self) -> None:
         """Fail if a log is too long, and stays so while the servers are idle."""
