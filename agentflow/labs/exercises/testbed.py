@@ -35,6 +35,9 @@ LATENCY_MS: Final = 5.0
 HEARTBEAT_SECS: Final = 0.161
 """The next heartbeat of a Raft leader has been answered by then."""
 
+ELECTION_SECS: Final = 5
+"""The time that the Raft lab's statement gives a connected majority to elect a leader."""
+
 _UNEVEN_MS: Final = (0, 0, 10, 40, 150)
 _FOREVER_MS: Final = 1e9
 _ROUNDING: Final = 1e-9
@@ -148,7 +151,9 @@ class Testbed:
     def elect(self, names: Sequence[str] = ()) -> list[str]:
         """Run until some nodes have a leader, and no further. Return their names, the leader's first."""
         names = names or self.names
-        self.expect(lambda: self.raft.leader(names), 5, f"{', '.join(names)} did not elect a leader")
+        self.expect(
+            lambda: self.raft.leader(names), ELECTION_SECS, f"{', '.join(names)} did not elect a leader"
+        )
         return sorted(names, key=lambda name: self.raft.leader(names) != name)
 
     def require(self, holds: Any, claim: str) -> None:

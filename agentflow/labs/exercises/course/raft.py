@@ -8,7 +8,7 @@ from typing import Any
 
 from agentflow.labs.exercises.adversary import distinct, older_half
 from agentflow.labs.exercises.course.raft_adversary import short_terms
-from agentflow.labs.exercises.course.raft_testbed import ENTRY_SECS, ONE_WAY_SECS, RaftTestbed
+from agentflow.labs.exercises.course.raft_testbed import ENTRY_SECS, ONE_WAY_SECS, CompactsOn, RaftTestbed
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.hints import looks_for
 from agentflow.labs.exercises.isolation.mirrors import apply
@@ -230,8 +230,8 @@ def _late_request(bed: RaftTestbed) -> None:
 
 
 def _deposed_leader(node: Any, seed: int) -> None:
-    _earlier_term_is_answered(RaftTestbed(node, seed), "")
-    _candidate_follows(RaftTestbed(node, seed), "")
+    _earlier_term_is_answered(RaftTestbed(node, seed))
+    _candidate_follows(RaftTestbed(node, seed))
 
     # A node that cannot win deposes the leader, which must then stand again.
     bed = RaftTestbed(node, seed)
@@ -244,12 +244,12 @@ def _deposed_leader(node: Any, seed: int) -> None:
     bed.agree([leader, behind])
 
 
-def _earlier_term_is_answered(bed: RaftTestbed, end: str) -> None:
+def _earlier_term_is_answered(bed: RaftTestbed, compacts_on: CompactsOn = None) -> None:
     """Have a deposed leader send entries or its snapshot to the next leader's follower, and then to that leader."""
     old, other, behind = bed.agree()
     rejections = bed.rejections(old, behind, other)
     bed.kill(behind)
-    bed.agree([old, other], end=end)
+    bed.agree([old, other], compacts_on=compacts_on)
     before = len(bed.between(old, behind))
     bed.deliver_copies(rejections)
     bed.run(HEARTBEAT_SECS)
@@ -271,12 +271,12 @@ def _earlier_term_is_answered(bed: RaftTestbed, end: str) -> None:
     bed.require(bed.role(leader) == "leader", f"{leader} stepped down for a message of an earlier term")
 
 
-def _candidate_follows(bed: RaftTestbed, end: str) -> None:
+def _candidate_follows(bed: RaftTestbed, compacts_on: CompactsOn = None) -> None:
     """Have a candidate get entries or a snapshot from the winner of its term."""
     loser = bed.candidate(bed.names)
     bed.clocks(STOPPED, loser)
     bed.isolate(loser)
-    bed.agree(bed.without(loser), end=end)
+    bed.agree(bed.without(loser), compacts_on=compacts_on)
     bed.split()
     bed.until(lambda: bed.last(loser), 1)
     claim = f"{loser} has heard from the leader of its term, but is still a candidate"
@@ -307,14 +307,14 @@ def _election_timer(node: Any, seed: int) -> None:
     bed.split()
     bed.clocks(4, behind)
     bed.agree(bed.without(*bed.down))
-    _deaf_leader(RaftTestbed(node, seed), "")
+    _deaf_leader(RaftTestbed(node, seed))
 
 
-def _deaf_leader(bed: RaftTestbed, end: str) -> None:
+def _deaf_leader(bed: RaftTestbed, compacts_on: CompactsOn = None) -> None:
     """Have a leader send entries or its snapshot, and get no reply. That prevents elections only during its term."""
     *others, behind = bed.agree()
     bed.kill(behind)
-    old, other = bed.agree(others, end=end)
+    old, other = bed.agree(others, compacts_on=compacts_on)
     bed.run(ENTRY_SECS)
     bed.sim.cut(behind, old)
     bed.restart(behind)
@@ -342,7 +342,7 @@ def _agreement(node: Any, seed: int) -> None:
     bed.propose(follower)
     began = bed.sim.now
     for _ in range(10):
-        command = bed.propose(leader, end=" payload")
+        command = bed.propose(leader, label=" payload")
         bed.expect(lambda: bed.commit(leader) == bed.last(leader), 1, "the leader did not commit a command")
         bed.run(0.001)  # otherwise the second acknowledgement could prompt the next entry
     bed.require(bed.sim.now - began < 0.45, "committing ten commands in a row has taken more than 0.45 s")
@@ -540,15 +540,15 @@ def _late_entries(node: Any, seed: int) -> None:
     bed.propose(new)
     bed.run(0.03)
     bed.deliver(bed.undelay(*links))
-    _requests_of_the_previous_term(RaftTestbed(node, seed), "")
+    _requests_of_the_previous_term(RaftTestbed(node, seed))
 
 
-def _requests_of_the_previous_term(bed: RaftTestbed, end: str) -> None:
+def _requests_of_the_previous_term(bed: RaftTestbed, compacts_on: CompactsOn = None) -> None:
     """Deliver a leader's entries or snapshot in its next term, whose number the replies then have."""
     leader, follower, behind = bed.agree()
     bed.clocks(STOPPED, behind)
     bed.isolate(behind)
-    bed.agree([leader, follower], end=end)
+    bed.agree([leader, follower], compacts_on=compacts_on)
     bed.reelect(leader, [follower])
     before = len(bed.between(leader, behind))
     bed.agree([leader, follower])
@@ -619,7 +619,7 @@ def _late_rejection(bed: RaftTestbed, *, compacts: bool) -> list[str]:
     rejections = bed.rejections(leader, follower, third)
     bed.run(ONE_WAY_SECS)
     bed.sim.cut(follower, leader)
-    bed.agree([leader, third], end=f"@{follower}" if compacts else "")
+    bed.agree([leader, third], compacts_on=[follower] if compacts else None)
     bed.run(ENTRY_SECS)
     bed.isolate(third)
     bed.deliver_copies(rejections)
@@ -761,13 +761,14 @@ def _restarts(node: Any, seed: int) -> None:
 
 def _compaction(node: Any, seed: int) -> None:
     bed = RaftTestbed(node, seed)
-    for end in ("", "!"):
+    later_snapshots: list[CompactsOn] = [None, "all"]
+    for compacts_on in later_snapshots:
         bed.agree(count=4)
-        bed.agree(end="!")
+        bed.agree(compacts_on="all")
         for name, replica in bed.raft.replicas.items():
             bed.require(len(replica.log) < 3, f"{name} has kept {len(replica.log)} entries after compact")
         for _ in range(2):
-            bed.agree(count=2, end=end)
+            bed.agree(count=2, compacts_on=compacts_on)
             bed.restart(*bed.names)
     bed.agree()
     _follower_compacts_later(RaftTestbed(node, seed))
@@ -783,7 +784,7 @@ def _installation(node: Any, seed: int) -> None:
         away = order[turn % 2]
         bed.isolate(away)
         bed.propose(away, 6)
-        bed.agree(bed.without(away), 2, "!")
+        bed.agree(bed.without(away), 2, compacts_on="all")
         bed.run(0.3)
         if turn > 1:
             bed.restart(away)
@@ -794,15 +795,15 @@ def _installation(node: Any, seed: int) -> None:
         bed.agree()
         bed.restart(away)
     bed.agree()
-    _candidate_follows(RaftTestbed(node, seed), "!")
-    _deaf_leader(RaftTestbed(node, seed), "!")
+    _candidate_follows(RaftTestbed(node, seed), compacts_on="all")
+    _deaf_leader(RaftTestbed(node, seed), compacts_on="all")
     _snapshot_before_a_stale_tail(RaftTestbed(apply(with_own_snapshots, node), seed))
 
 
 def _snapshot_before_a_stale_tail(bed: RaftTestbed) -> None:
     """Repair a log that matches the leader's snapshot and conflicts after it. A leader that backs up far sends the snapshot."""
     old, *others = bed.agree()
-    bed.agree(end="@" + "".join(others))
+    bed.agree(compacts_on=others)
     bed.isolate(old)
     bed.propose(old, 10)
     bed.agree(others)
@@ -817,7 +818,7 @@ def _late_snapshots(node: Any, seed: int) -> None:
     leader, follower, third = bed.agree()
     bed.clocks(STOPPED, follower)
     bed.delay((leader, follower))
-    bed.agree([leader, third], end="!")
+    bed.agree([leader, third], compacts_on="all")
     bed.run(0.3)
     late = bed.undelay((leader, follower))
     bed.clocks(1, follower)
@@ -828,7 +829,7 @@ def _late_snapshots(node: Any, seed: int) -> None:
     leader, follower, third = bed.agree()
     bed.sim.cut(follower, leader)
     bed.delay((third, leader))
-    bed.propose(leader, end="!")
+    bed.propose(leader, compacts_on="all")
     bed.run(0.03)
     late = bed.undelay((third, leader))
     bed.sim.cut(leader, third)
@@ -839,10 +840,9 @@ def _late_snapshots(node: Any, seed: int) -> None:
     bed.split()
     bed.agree()
     _snapshots_on_rejection(RaftTestbed(node, seed))
-    _earlier_term_is_answered(RaftTestbed(node, seed), "!")
-    _requests_of_the_previous_term(RaftTestbed(node, seed), "!")
-    # The snapshot ends with the last entry of one term, or with the first of the next.
-    _snapshot_between_terms(RaftTestbed(node, seed, 5), *(("", "!") if seed % 2 else ("!", "")))
+    _earlier_term_is_answered(RaftTestbed(node, seed), compacts_on="all")
+    _requests_of_the_previous_term(RaftTestbed(node, seed), compacts_on="all")
+    _snapshot_between_terms(RaftTestbed(node, seed, 5), ends_in_new_term=seed % 2 == 1)
     _different_snapshots(RaftTestbed(apply(with_own_snapshots, node), seed))
 
 
@@ -852,7 +852,7 @@ def _different_snapshots(bed: RaftTestbed) -> None:
 
     # The follower needs no snapshot, as the leader learns from late acknowledgements.
     bed.delay((follower, leader))
-    bed.propose(leader, end=f"@{leader}")
+    bed.propose(leader, compacts_on=[leader])
     bed.catch_up(follower, leader, bed.last(leader))
     bed.sim.cut(leader, follower)
     bed.run(HEARTBEAT_SECS)
@@ -868,25 +868,28 @@ def _different_snapshots(bed: RaftTestbed) -> None:
     bed.sim.cut(leader, follower)
     before = len(bed.between(leader, follower))
     for _ in range(2):
-        bed.propose(leader, end="!")
+        bed.propose(leader, compacts_on="all")
         bed.agree([leader, third])
         bed.deliver_copies(rejections)
         bed.run(HEARTBEAT_SECS)
     bed.propose(leader, 5)  # a leader with small batches compacts entries that it has not sent yet
-    bed.propose(leader, end="!")
+    bed.propose(leader, compacts_on="all")
     bed.agree([leader, third])
     bed.split()
     bed.deliver_copies(reversed(bed.between(leader, follower)[before:]))
     bed.agree()
 
 
-def _snapshot_between_terms(bed: RaftTestbed, old_end: str, new_end: str) -> None:
-    """Send a snapshot to a follower whose log goes on, up to an entry that is not committed."""
+def _snapshot_between_terms(bed: RaftTestbed, *, ends_in_new_term: bool) -> None:
+    """Send a snapshot to a follower whose log goes on, up to an entry that is not committed.
+
+    The snapshot ends with the last entry of one term, or with the first of the next.
+    """
     leader, follower, *rest = bed.agree()
-    bed.reelect(leader, rest[:2], old_end)
+    bed.reelect(leader, rest[:2], compacts_on=None if ends_in_new_term else "all")
     bed.run_only(leader)
     bed.split([leader, follower], rest)
-    bed.propose(leader, end=new_end)
+    bed.propose(leader, compacts_on="all" if ends_in_new_term else None)
     index = bed.last(leader)
     bed.catch_up(follower, leader, index)
     bed.sim.cut(follower, leader)
@@ -911,7 +914,7 @@ def _snapshots_on_rejection(bed: RaftTestbed) -> None:
     """Repeat both cases for a leader that pipelines, which sends a snapshot only after a rejection."""
     *others, behind = bed.agree()
     bed.kill(behind)
-    leader, _ = bed.agree(others, end="!")
+    leader, _ = bed.agree(others, compacts_on="all")
     bed.run(0.02)
     bed.restart(behind)
     bed.delay((behind, leader))
@@ -927,7 +930,7 @@ def _snapshots_on_rejection(bed: RaftTestbed) -> None:
     leader, follower, third = bed.agree()
     bed.run(0.02)
     bed.delay((leader, follower), (follower, leader), (third, leader))
-    bed.propose(leader, end="!")
+    bed.propose(leader, compacts_on="all")
     for _ in range(4):
         bed.run(0.025)
         bed.propose(leader, 4)
@@ -942,7 +945,7 @@ def _follower_compacts_later(bed: RaftTestbed) -> None:
     """Have a follower compact its whole log in a later term, and then compete with a longer log."""
     old, new, follower = bed.agree()
     bed.delay((new, old), (follower, old))
-    bed.propose(old, end="!")
+    bed.propose(old, compacts_on="all")
     bed.run(0.03)
     bed.kill(follower)
     bed.deliver(bed.undelay((new, old), (follower, old)))
@@ -964,7 +967,7 @@ def _follower_compacts_later(bed: RaftTestbed) -> None:
 def _everything_again(bed: RaftTestbed) -> None:
     """Deliver every message of the first term again after a snapshot, also those that begin with the first entry."""
     bed.agree()
-    bed.agree(end="!")
+    bed.agree(compacts_on="all")
     bed.deliver_copies(list(bed.sent))
     bed.agree()
 
@@ -973,7 +976,7 @@ def _voter_has_compacted(bed: RaftTestbed) -> None:
     """Have a node that is one entry behind ask for the vote of a node whose whole log is in its snapshot."""
     *others, behind = bed.agree()
     bed.kill(behind)
-    bed.agree(others, end="!")
+    bed.agree(others, compacts_on="all")
     bed.kill(*others)
     bed.run(ONE_WAY_SECS)
     bed.restart(*bed.names)
@@ -986,7 +989,7 @@ def _leader_compacts_later(bed: RaftTestbed) -> None:
     old, *others = bed.agree()
     for name in others:
         bed.sim.cut(name, old)
-    bed.propose(old, end="!")
+    bed.propose(old, compacts_on="all")
     bed.run(0.03)
     bed.restart(old)
     bed.split()
@@ -1008,7 +1011,8 @@ def _churn(snapshots: float) -> Callable[[Any, int], None]:
         bed.unreliable()
         for _ in range(30):
             for leader in [name for name in bed.names if bed.role(name) == "leader"]:
-                bed.propose(leader, bed.rng.randint(1, 2), "!" if bed.rng.random() < snapshots else "")
+                count = bed.rng.randint(1, 2)
+                bed.propose(leader, count, compacts_on="all" if bed.rng.random() < snapshots else None)
             bed.sim.network.reorder_ms = bed.rng.choice([30, 30, 1000])
             bed.run(bed.rng.choice([0.01, 0.05, 0.2, 0.6]))
             if bed.rng.random() < 0.5:

@@ -2,15 +2,55 @@
 
 Under random faults a group is mostly idle or in agreement, where few mistakes matter. Here the logs come to differ as in
 figure 7 of the paper, and the leader is mostly one copy short of a majority, so a single wrong acknowledgement commits.
+
+For example, one term on five nodes, of which `d` and `e` have outdated logs:
+
+1. `d` asks the two nodes with the best logs for their votes, which they must refuse.
+2. A bare majority, `a`, `d` and `e`, elects `a`.
+3. `a` reaches only its *partner* `b`, and gets commands. Two of five nodes have them, so they must not be committed.
+4. `a` also reaches `d`, whose log it repairs one reply at a time, while old messages arrive at both. Then `a` must
+   commit, unless the replies of `d` are lost from here on. The same may follow for `e`, without `d`.
+5. `a` again reaches only `b`, and gets more commands. The next leader may overwrite them.
+
+On three nodes a leader has no partner, since it is one copy short by itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from agentflow.labs.exercises.adversary import Adversary
-from agentflow.labs.exercises.course.raft_testbed import ENTRY_SECS, ONE_WAY_SECS, RaftTestbed
-from agentflow.labs.exercises.testbed import HEARTBEAT_SECS
+from agentflow.labs.exercises.course.raft_testbed import (
+    COMMIT_SECS,
+    ENTRY_SECS,
+    ONE_WAY_SECS,
+    CompactsOn,
+    RaftTestbed,
+)
+from agentflow.labs.exercises.testbed import ELECTION_SECS, HEARTBEAT_SECS
+
+# Each share only has to let both of its cases occur in a few terms. After a change, run `tests/mutants/lab_mutation.py`.
+OUTDATED_MAJORITY_SHARE: Final = 0.6
+"""The elections that are held among the most outdated logs, so that the latest entries are overwritten."""
+
+RESTART_SHARE: Final = 0.15
+"""The repairs that begin with a restart of the follower, which then knows only what it has stored."""
+
+INTERRUPTION_SHARE: Final = 0.4
+"""The steps of a repair after which the leader gets a command that it must not commit."""
+
+UNHEARD_SHARE: Final = 0.35
+"""The repairs after which the follower's replies are lost, so that it has entries of which the leader does not know."""
+
+COMPACTING_SHARE: Final = 0.6
+"""The nodes that compact at a command that causes snapshots, so that their snapshots end at different indices."""
+
+REPAIR_STEPS_MAX: Final = 8
+"""The most replies of a follower that are awaited one by one. A leader that backs up slowly then goes on undisturbed."""
+
+CAMPAIGN_SECS: Final = 2.2
+"""Two of the longest election timeouts, and a margin: a candidate's first attempt may only tell it the voters' term."""
 
 
 def short_terms(bed: RaftTestbed, count: int, snapshots: float) -> None:
@@ -31,8 +71,8 @@ def short_terms(bed: RaftTestbed, count: int, snapshots: float) -> None:
 def _next_majority(bed: RaftTestbed) -> list[str]:
     """Return a bare majority, beginning with a node that it can elect."""
     names = bed.rng.sample(bed.names, len(bed.names))
-    if bed.rng.random() < 0.6:
-        names.sort(key=bed.rank)  # so that the latest entries are overwritten
+    if bed.rng.random() < OUTDATED_MAJORITY_SHARE:
+        names.sort(key=bed.rank)
     majority = names[: len(names) // 2 + 1]
     # A former leader has state and replies left over.
     return sorted(majority, key=lambda name: (bed.rank(name), bed.has_led(name)), reverse=True)
@@ -54,7 +94,7 @@ def _election(bed: RaftTestbed, adversary: Adversary, majority: Sequence[str]) -
         # With PreVote, the voters' timeouts must pass too.
         bed.clocks(1, *majority)
         bed.split(majority, bed.without(*majority))
-        adversary.until(lambda: bed.raft.leader(majority), 5)
+        adversary.until(lambda: bed.raft.leader(majority), ELECTION_SECS)
     return bed.raft.leader(majority)
 
 
@@ -66,7 +106,7 @@ def _campaign(bed: RaftTestbed, adversary: Adversary, majority: Sequence[str]) -
     bed.run_only(candidate)
     adversary.cut((candidate, name) for name in bed.without(*majority))
     term = max(map(bed.term, majority))
-    adversary.until(lambda: bed.term(candidate) > term, 2.2)
+    adversary.until(lambda: bed.term(candidate) > term, CAMPAIGN_SECS)
     adversary.until(lambda: bed.role(candidate) != "candidate", 2 * ONE_WAY_SECS)
 
 
@@ -81,6 +121,7 @@ class _Term:
         self._term = bed.term(leader)
         self._snapshots = snapshots
         self._partners: list[str] = []
+        """The followers that the leader always reaches. With them it is one node short of a majority."""
         self._unheard: list[str] = []
         """The followers that get the leader's messages, but whose replies are lost."""
 
@@ -90,52 +131,59 @@ class _Term:
         bed.run_only(self._leader)
         followers = [name for name in bed.without(self._leader) if bed.term(name) <= self._term]
         rng.shuffle(followers)
+        # Those with conflicting entries are repaired first, and the partner is the least likely to have any.
         followers.sort(key=self._conflicts, reverse=True)
         if len(bed.names) > 3 and followers:
             self._partners.append(followers.pop())
         self._connect()
-        self._propose(rng.choice([0, 0, 1, 2]))
-        for follower in followers[: rng.choice([0, 1, 2, 2])]:
+        self._propose(count=rng.choice([0, 0, 1, 2]))
+        repairs = rng.choice([0, 1, 2, 2])
+        for follower in followers[:repairs]:
             self._repair(follower)
         self._unheard.clear()
         self._connect()
-        self._propose(rng.choice([1, 3, 6]))
+        self._propose(count=rng.choice([1, 3, 6]))
         self._adversary.run(ENTRY_SECS)
 
     def _repair(self, follower: str) -> None:
         """Bring a follower up to date, one reply at a time, with old messages in between."""
         bed, rng, adversary = self._bed, self._rng, self._adversary
-        if rng.random() < 0.15:
+        if rng.random() < RESTART_SHARE:
             bed.restart(follower)
         self._connect(follower)
-        adversary.redeliver(follower, 3)
-        for _ in range(8):
+        adversary.redeliver(follower, count=3)
+        for _ in range(REPAIR_STEPS_MAX):
             adversary.until(bed.next_message_of(follower), HEARTBEAT_SECS)
             if self._is_over() or bed.rank(follower) == bed.rank(self._leader):
                 break
             adversary.run(ONE_WAY_SECS)
-            if rng.random() < 0.4:
-                # The partner's next acknowledgement shows whether the leader counts the follower already.
-                adversary.redeliver(self._leader, 2)
-                self._connect()
-                self._propose(1)
-                adversary.run(ENTRY_SECS)
-                self._connect(follower)
-        self._propose(rng.randint(1, 2))
-        if rng.random() < 0.35:
+            if rng.random() < INTERRUPTION_SHARE:
+                self._interrupt(follower)
+        self._propose(count=rng.randint(1, 2))
+        if rng.random() < UNHEARD_SHARE:
             self._unheard.append(follower)
             self._connect()
             adversary.run(ENTRY_SECS)
         else:
             self._require_commit(follower)
-        adversary.redeliver(follower, 4)
-        adversary.redeliver(self._leader, 2)
+        adversary.redeliver(follower, count=4)
+        adversary.redeliver(self._leader, count=2)
+
+    def _interrupt(self, follower: str) -> None:
+        """Propose without the follower. The partner's acknowledgement shows whether the leader counts it already."""
+        self._adversary.redeliver(self._leader, count=2)
+        self._connect()
+        self._propose(count=1)
+        self._adversary.run(ENTRY_SECS)
+        self._connect(follower)
 
     def _require_commit(self, follower: str) -> None:
         bed, leader = self._bed, self._leader
         bed.require(
-            self._adversary.until(lambda: self._is_over() or bed.commit(leader) == bed.last(leader), 10),
-            f"{leader} did not commit its entries within 10 s, although it reaches {' and '.join([*self._partners, follower])}",
+            self._adversary.until(
+                lambda: self._is_over() or bed.commit(leader) == bed.last(leader), COMMIT_SECS
+            ),
+            f"{leader} did not commit its entries within {COMMIT_SECS} s, although it reaches {' and '.join([*self._partners, follower])}",
         )
 
     def _connect(self, *followers: str) -> None:
@@ -147,10 +195,10 @@ class _Term:
 
     def _propose(self, count: int) -> None:
         for _ in range(count):
-            end = ""
+            compacts_on: CompactsOn = None
             if self._rng.random() < self._snapshots:
-                end = "@" + "".join(name for name in self._bed.names if self._rng.random() < 0.6)
-            self._bed.propose(self._leader, end=end)
+                compacts_on = [name for name in self._bed.names if self._rng.random() < COMPACTING_SHARE]
+            self._bed.propose(self._leader, compacts_on=compacts_on)
 
     def _conflicts(self, follower: str) -> bool:
         """Return whether a follower's last entry is one that the leader does not have."""

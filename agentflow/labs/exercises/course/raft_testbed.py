@@ -1,18 +1,43 @@
-"""The testbed of the Raft lab."""
+"""The testbed of the Raft lab: the steps from which its scenarios are made.
+
+Each step lets virtual time pass until its goal is reached, and raises `Counterexample` if a node breaks a rule meanwhile
+or misses a deadline of the statement. For example, this scenario makes a leader send its snapshot:
+
+    bed = RaftTestbed(node, seed)
+    leader, follower, behind = bed.agree()            # an election; all nodes apply the command "x1"
+    bed.isolate(behind)
+    bed.agree([leader, follower], compacts_on="all")  # these two apply "x2!", and discard their logs
+    bed.split()                                       # repairs all links
+    bed.agree()                                       # `behind` needs the snapshot before it can apply "x3"
+
+A test cannot make a node compact, but the given state machine does so for a command that ends in "!". In a class
+`with_own_snapshots`, it also does so on the nodes that follow an "@": `compacts_on=["a", "b"]` makes the command "x2@ab".
+"""
 
 from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Sequence
-from typing import Any, Final
+from typing import Any, Final, Literal, TypeAlias
 
 from agentflow.core.record import Record
 from agentflow.labs.exercises.long_waits import STOPPED
-from agentflow.labs.exercises.testbed import HEARTBEAT_SECS, Testbed
+from agentflow.labs.exercises.testbed import ELECTION_SECS, HEARTBEAT_SECS, LATENCY_MS, Testbed
 
-ONE_WAY_SECS: Final = 0.0051
-ENTRY_SECS: Final = 0.031
-"""A new entry has been acknowledged by then, even if it waited for a batch."""
+CompactsOn: TypeAlias = Literal["all"] | list[str] | None
+"""The nodes that take a snapshot when they apply a command."""
+
+_BATCH_MS: Final = 20
+"""How long the statement lets a leader wait before it sends a new entry."""
+
+ONE_WAY_SECS: Final = LATENCY_MS / 1000 + 0.0001
+"""A message in flight has arrived by then. The margin is small, so that the reply to it has not."""
+
+ENTRY_SECS: Final = (_BATCH_MS + 2 * LATENCY_MS + 1) / 1000
+"""A new entry has been acknowledged by then, even if it waited for a batch. The margin is a millisecond."""
+
+COMMIT_SECS: Final = 10
+"""The time that the statement gives a connected majority to commit and apply a command."""
 
 
 class RaftTestbed(Testbed):
@@ -76,16 +101,18 @@ class RaftTestbed(Testbed):
         """Run until one of the nodes starts an election, and return it."""
         terms = {name: self.term(name) for name in names}
         self.expect(
-            lambda: any(self.term(name) > terms[name] for name in names), 5, "no node started an election"
+            lambda: any(self.term(name) > terms[name] for name in names),
+            ELECTION_SECS,
+            "no node started an election",
         )
         candidate = next(name for name in names if self.term(name) > terms[name])
         self.run(0.001)  # its requests leave once its vote is durable
         return candidate
 
-    def reelect(self, leader: str, voters: Sequence[str], end: str = "") -> None:
+    def reelect(self, leader: str, voters: Sequence[str], *, compacts_on: CompactsOn = None) -> None:
         """Give a leader an entry that no other node gets, restart it, and have a bare majority elect it again."""
         self.isolate(leader)
-        self.propose(leader, end=end)
+        self.propose(leader, compacts_on=compacts_on)
         self.run(ENTRY_SECS)
         self.restart(leader)
         self.split([leader, *voters], self.without(leader, *voters))
@@ -107,12 +134,13 @@ class RaftTestbed(Testbed):
     def catch_up(self, follower: str, leader: str, index: int) -> None:
         """Run until a follower's log reaches an index, unless the leader steps down."""
         claim = f"{leader} did not send its entries to {follower}"
-        self.expect(lambda: self.role(leader) != "leader" or self.last(follower) >= index, 10, claim)
+        self.expect(lambda: self.role(leader) != "leader" or self.last(follower) >= index, COMMIT_SECS, claim)
 
-    def propose(self, name: str, count: int = 1, end: str = "") -> str:
-        """Give a node new commands, and return the last."""
+    def propose(self, name: str, count: int = 1, *, label: str = "", compacts_on: CompactsOn = None) -> str:
+        """Give a node new commands, and return the last. A test can find their `label` in messages."""
         for _ in range(count):
-            command, is_leader = f"x{next(self._numbers)}{end}", self.role(name) == "leader"
+            command = f"x{next(self._numbers)}{label}{_suffix_for(compacts_on)}"
+            is_leader = self.role(name) == "leader"
             index = self.tell(name, command)
             if is_leader:
                 entry = self.raft.replicas[name].entry(index) if type(index) is int else None
@@ -128,21 +156,26 @@ class RaftTestbed(Testbed):
         """Return whether all these nodes have applied a command."""
         return all(any(each == command for _, each in reversed(self.raft.applied[name])) for name in names)
 
-    def agree(self, names: Sequence[str] = (), count: int = 1, end: str = "") -> list[str]:
+    def agree(
+        self, names: Sequence[str] = (), count: int = 1, *, compacts_on: CompactsOn = None
+    ) -> list[str]:
         """Have some nodes apply new commands, proposing again if the leader changes. Return them as `elect` does."""
-        deadline = self.sim.now + 10
+        deadline = self.sim.now + COMMIT_SECS
         while True:
             order = self.elect(names)
-            command, term = self.propose(order[0], count, end), self.term(order[0])
-            if self._settles(command, order, term, deadline - self.sim.now):
+            leader = order[0]
+            command = self.propose(leader, count, compacts_on=compacts_on)
+            if self._settles(command, order, self.term(leader), deadline - self.sim.now):
                 return order
             late = [name for name in sorted(order) if not self.has_applied(command, [name])]
             self.require(
-                self.sim.now < deadline - 0.001,
-                f"{', '.join(late)} did not apply a command of the leader {order[0]} within 10 s",
+                self.sim.now
+                < deadline - 0.001,  # a run until the deadline may end a rounding error before it
+                f"{', '.join(late)} did not apply a command of the leader {leader} within {COMMIT_SECS} s",
             )
 
     def _settles(self, command: str, order: Sequence[str], term: int, seconds: float) -> bool:
+        """Return whether the nodes apply a command in time, and while the first of them leads this term."""
         self.until(lambda: not self.leads(order[0], term) or self.has_applied(command, order), seconds)
         return self.has_applied(command, order)
 
@@ -151,3 +184,12 @@ class RaftTestbed(Testbed):
         terms = [self.term(name) for name in names]
         changed = self.until(lambda: [self.term(name) for name in names] != terms, seconds)
         self.require(not changed, f"an election began although {why}")
+
+
+def _suffix_for(compacts_on: CompactsOn) -> str:
+    """Return the end of a command that makes these nodes compact."""
+    if compacts_on is None:
+        return ""
+    if compacts_on == "all":
+        return "!"
+    return "@" + "".join(compacts_on)
