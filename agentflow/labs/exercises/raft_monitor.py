@@ -2,13 +2,26 @@
 
 It reads only the attributes that the statement of the Raft lab names. A rule fails as soon as a committed entry could
 be lost, so a test need not also produce the election that would lose it.
+
+After each event of a node, `read_replica` copies its state, and `Group.step` compares that with its previous state and
+with the other nodes. Here `a` wins term 1, and commits an entry that no follower has:
+
+>>> group = Group("abc", {})
+>>> group.step("b", Replica("follower", term=1))
+Finding(violation='', advice='')
+>>> group.step("a", Replica("leader", term=1, log=((1, "x"),)))
+Finding(violation='', advice='')
+>>> group.step("a", Replica("leader", term=1, log=((1, "x"),), commit=1)).violation
+'entry 1 is committed, but no majority has it: b, c do not'
+
+`Group.violations` lists the rules in the order in which they are checked.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, TypeAlias, TypeGuard
+from typing import Any, Final, NamedTuple, TypeAlias, TypeGuard
 
 import msgspec
 
@@ -16,11 +29,31 @@ from agentflow._util.data_repr import fields_repr
 from agentflow._util.text import short_repr
 
 Entry: TypeAlias = tuple[int, Any]
+"""A term and a command. It is no record, since a log is copied after every event, and frozen in every state of a search."""
+
 Applied: TypeAlias = list[tuple[int, Any]]
+"""The index and the command of each entry that a state machine has applied."""
 
 _ROLES: Final = ("follower", "candidate", "leader")
 _MISSING: Final = object()
 _ON_ATTRIBUTES: Final = "The tests read it after every event, beginning with on_start."
+
+
+class Finding(NamedTuple):
+    """The result of checking a node's step."""
+
+    violation: str
+    """The rule that the step breaks, or ""."""
+    advice: str = ""
+    """A remark on a wrong attribute or a dummy entry, or "". It may also explain a later failure."""
+
+
+class Change(NamedTuple):
+    """The term and the role that a node has from a time on."""
+
+    time: float
+    term: int
+    role: str
 
 
 class Replica(msgspec.Struct, frozen=True):
@@ -42,6 +75,16 @@ class Replica(msgspec.Struct, frozen=True):
         return self.log[index - self.base - 1] if self.base < index <= self.last else None
 
 
+def _term_of(entry: Entry) -> int:
+    term, _ = entry
+    return term
+
+
+def _command_of(entry: Entry) -> Any:
+    _, command = entry
+    return command
+
+
 class RaftMonitor:
     """Follows the nodes of one or more Raft groups.
 
@@ -54,7 +97,7 @@ class RaftMonitor:
     applied : dict
         The (index, command) pairs that `see_applied` has last read from each node.
     changes : dict
-        For each node, the (time, term, role) of every change of its term or role.
+        For each node, every `Change` of its term or role.
     now : float
         The time of the latest event.
     advice : str
@@ -66,7 +109,7 @@ class RaftMonitor:
         self.groups = [Group(names, self.replicas) for names in groups]
         self._group_of = {name: group for group in self.groups for name in group.names}
         self.applied: dict[str, Applied] = {}
-        self.changes: dict[str, list[tuple[float, int, str]]] = {name: [] for name in self.replicas}
+        self.changes: dict[str, list[Change]] = {name: [] for name in self.replicas}
         self.now = 0.0
         self.advice = ""
 
@@ -82,11 +125,12 @@ class RaftMonitor:
         if name not in self.replicas:
             return ""
         old = self.replicas[name]
-        wrong, self.advice = self._group_of[name].step(name, None if node is None else read_replica(node))
+        finding = self._group_of[name].step(name, None if node is None else read_replica(node))
+        self.advice = finding.advice
         new = self.replicas[name]
         if (new.term, new.role) != (old.term, old.role):
-            self.changes[name].append((now, new.term, new.role))
-        return wrong
+            self.changes[name].append(Change(now, new.term, new.role))
+        return finding.violation
 
     def see_applied(self, name: str, node: Any) -> str:
         """Record the commands that a node of lab 3 has applied, after `see`. Return what is wrong with them, or ""."""
@@ -95,8 +139,9 @@ class RaftMonitor:
         applied = read_applied(node)
         if not isinstance(applied, str):
             self.applied[name] = applied
-        wrong, self.advice = self._group_of[name].check_applied(name, applied)
-        return wrong
+        finding = self._group_of[name].check_applied(name, applied)
+        self.advice = finding.advice
+        return finding.violation
 
 
 def read_replica(node: Any) -> Replica | str:
@@ -159,11 +204,11 @@ def _describe_loss(name: str, leader: str, index: int, old: Replica, new: Replic
     """Say what has become of an entry that a node had to keep."""
     before, after = old.entry(index), new.entry(index)
     has_restarted = old.role == "down"
-    if before and after and before[0] == after[0]:
+    if before and after and _term_of(before) == _term_of(after):
         when = " during a restart" if has_restarted else ""
         return (
             f"{name} changed the command of entry {index}{when}, while its index and term stayed the same: "
-            f"{fields_repr(before[1])} became {fields_repr(after[1])}"
+            f"{fields_repr(_command_of(before))} became {fields_repr(_command_of(after))}"
         )
     if has_restarted:
         return f"{name} lost entry {index} in a crash"
@@ -192,10 +237,10 @@ class Group:
         self._applied = dict.fromkeys(names, 0)
         """How many commands each node's state machine has."""
 
-    def step(self, name: str, new: Replica | str | None) -> tuple[str, str]:
-        """Take the result of `read_replica`, or None for a crash. Return the broken rule or "", and advice."""
+    def step(self, name: str, new: Replica | str | None) -> Finding:
+        """Check and record the result of `read_replica`, or None for a crash."""
         if isinstance(new, str):
-            return f"on {name}, {new}", _ON_ATTRIBUTES
+            return Finding(f"on {name}, {new}", _ON_ATTRIBUTES)
         old = self._replicas[name]
         if new is None:
             new = msgspec.structs.replace(old, role="down")
@@ -204,16 +249,15 @@ class Group:
         if new != old:
             self._replicas[name] = new
             wrong = next(self.violations(name, old, new), "")
-        return wrong, self._about_dummy(name)
+        return Finding(wrong, self._about_dummy(name))
 
-    def check_applied(self, name: str, applied: Applied | str) -> tuple[str, str]:
-        """Compare the result of `read_applied` with the committed commands, and return what `step` does."""
+    def check_applied(self, name: str, applied: Applied | str) -> Finding:
+        """Compare the result of `read_applied` with the committed commands."""
         if isinstance(applied, str):
-            return f"on {name}, {applied}", _ON_ATTRIBUTES
+            return Finding(f"on {name}, {applied}", _ON_ATTRIBUTES)
         if len(applied) < self._applied[name]:
-            return (
-                f"the state machine of {name} went back from {self._applied[name]} to {len(applied)} commands",
-                "",
+            return Finding(
+                f"the state machine of {name} went back from {self._applied[name]} to {len(applied)} commands"
             )
         self._applied[name] = len(applied)
         entries = enumerate(self.committed, 1)
@@ -223,12 +267,12 @@ class Group:
             if own != (due := next(committed, "none")):
                 wrong = f"{name} applied (index, command) {fields_repr(own)}, but the next committed one is {fields_repr(due)}"
                 break
-        return wrong, self._about_dummy(name)
+        return Finding(wrong, self._about_dummy(name))
 
     def _about_dummy(self, name: str) -> str:
         """Return advice on an entry that no leader has created. It breaks no rule, but usually shifts every index."""
         first = self._replicas[name].entry(1)
-        if first is None or first[0] > 0:
+        if first is None or _term_of(first) > 0:
             return ""
         return f'self.stable["log"] begins with the dummy entry {fields_repr(first)}, which counts as index 1: start with an empty log.'
 
@@ -243,19 +287,12 @@ class Group:
         if new.commit > new.last:
             yield f"the commit index of {name} is {new.commit}, but its log ends at {new.last}"
         if (new.base, new.log) != (old.base, old.log):
-            yield from self._log(name, old, new)
+            yield from self._lost_entries(name, old, new)
+            yield from self._entries_after_snapshot(name, new)
+            for other in self.names:
+                yield from self._log_matching(name, other)
         committed_before = len(self.committed)
-        for index in range(min(new.base, len(self.committed)) + 1, new.commit + 1):
-            entry = new.entry(index) or old.entry(index)
-            if entry is None:
-                yield f"the snapshot of {name} covers entry {index}, which was never committed"
-            elif index > len(self.committed):
-                self.committed.append(entry)
-                self._committed_in = new.term
-            elif entry != self.committed[index - 1]:
-                yield (
-                    f"{name} has committed {fields_repr(entry)} at index {index}, where {fields_repr(self.committed[index - 1])} was committed"
-                )
+        yield from self._record_commits(name, old, new)
         if self.committed:
             yield from self._durability()
         # These come last, because the rules above describe the harm where there already is some.
@@ -267,6 +304,7 @@ class Group:
             yield from self._without_leader(name, old, new)
 
     def _election(self, name: str, new: Replica) -> Iterator[str]:
+        """Check that a term has one leader, for which a majority can have voted."""
         if (first := self._leaders.setdefault(new.term, name)) != name:
             yield f"{first} and {name} were both leader in term {new.term}"
         if sum(self._replicas[each].term >= new.term for each in self.names) < self._majority:
@@ -288,7 +326,8 @@ class Group:
             )
 
     def _commit_in_own_term(self, name: str, new: Replica) -> Iterator[str]:
-        term, _ = self.committed[-1]
+        """Check that a leader commits entries of earlier terms only together with one of its own."""
+        term = _term_of(self.committed[-1])
         # Section 5.4.2 allows a leader to commit any entry that all nodes have.
         if term < new.term and self._lacking():
             yield (
@@ -297,38 +336,65 @@ class Group:
             )
 
     def _without_leader(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+        """Check that a log does not change in a term that has had no leader."""
         if self.rank(new) != self.rank(old):
             yield f"the log of {name} has changed in term {new.term}, which has had no leader"
 
-    def _log(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+    def _lost_entries(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+        """Check that a node loses no entry in a restart, and none that the leader of its term has."""
         leader = self._leaders.get(new.term, name)
-        kept = old if leader == name else self._replicas[leader]
-        is_current = new.term in self._leaders and kept.term == new.term
+        of_leader = old if leader == name else self._replicas[leader]
+        # Once that node is in a later term, its log says nothing about this one.
+        is_leaders_log_known = new.term in self._leaders and of_leader.term == new.term
+        has_restarted = old.role == "down"
         for index in range(max(old.base, new.base) + 1, old.last + 1):
             entry = old.entry(index)
             if entry == new.entry(index):
                 continue
-            if old.role == "down" or (is_current and entry == kept.entry(index)):
+            if has_restarted or (is_leaders_log_known and entry == of_leader.entry(index)):
                 yield _describe_loss(name, leader, index, old, new)
-        if (
-            new.log
-            and 0 < new.base <= len(self.committed)
-            and new.log[0][0] < self.committed[new.base - 1][0]
-        ):
+
+    def _entries_after_snapshot(self, name: str, new: Replica) -> Iterator[str]:
+        """Check that a log does not begin with an earlier term than its snapshot ends with."""
+        if not new.log or not 0 < new.base <= len(self.committed):
+            return
+        first_in_log = new.log[0]
+        last_in_snapshot = self.committed[new.base - 1]
+        if _term_of(first_in_log) < _term_of(last_in_snapshot):
             yield f"{name} has kept entries that conflict with its snapshot"
-        for other in self.names:
-            theirs, matched = self._replicas[other], 0
-            for index in range(min(new.last, theirs.last), max(new.base, theirs.base), -1):
-                own_entry, their_entry = new.log[index - new.base - 1], theirs.log[index - theirs.base - 1]
-                terms_are_equal = own_entry[0] == their_entry[0]
-                if not matched and terms_are_equal:
-                    matched = index
-                if matched and own_entry != their_entry:
-                    yield (
-                        f"the logs of {name} and {other} have the same term at index {matched}, but differ at index {index}"
-                    )
+
+    def _log_matching(self, name: str, other: str) -> Iterator[str]:
+        """Check that two logs are equal up to the last index at which they have the same term (section 5.3)."""
+        own, theirs = self._replicas[name], self._replicas[other]
+        matched = 0
+        for index in range(min(own.last, theirs.last), max(own.base, theirs.base), -1):
+            # Calls of `entry` would slow this loop, which visits every entry of every node.
+            own_entry = own.log[index - own.base - 1]
+            their_entry = theirs.log[index - theirs.base - 1]
+            if not matched and _term_of(own_entry) == _term_of(their_entry):
+                matched = index
+            if matched and own_entry != their_entry:
+                yield (
+                    f"the logs of {name} and {other} have the same term at index {matched}, but differ at index {index}"
+                )
+
+    def _record_commits(self, name: str, old: Replica, new: Replica) -> Iterator[str]:
+        """Append the entries that a node is the first to commit to `committed`, and check its others against that."""
+        for index in range(min(new.base, len(self.committed)) + 1, new.commit + 1):
+            # A node may commit and compact an entry in one step.
+            entry = new.entry(index) or old.entry(index)
+            if entry is None:
+                yield f"the snapshot of {name} covers entry {index}, which was never committed"
+            elif index > len(self.committed):
+                self.committed.append(entry)
+                self._committed_in = new.term
+            elif entry != self.committed[index - 1]:
+                yield (
+                    f"{name} has committed {fields_repr(entry)} at index {index}, where {fields_repr(self.committed[index - 1])} was committed"
+                )
 
     def _durability(self) -> Iterator[str]:
+        """Check that a majority has the last committed entry, and that no node without it can become leader."""
         index, entry = len(self.committed), self.committed[-1]
         replicas = {name: self._replicas[name] for name in self.names}
         lacking = self._lacking()
@@ -340,7 +406,7 @@ class Group:
                 yield f"{name} is leader of term {replica.term} without the committed entry {index}"
             if sum(self.rank(replica) >= self.rank(each) for each in replicas.values()) >= self._majority:
                 yield (
-                    f"entry {index} of term {entry[0]} is committed, but {name} lacks it and could still win an "
+                    f"entry {index} of term {_term_of(entry)} is committed, but {name} lacks it and could still win an "
                     "election and overwrite it"
                 )
 
@@ -356,4 +422,5 @@ class Group:
     def rank(self, replica: Replica) -> tuple[int, int]:
         """Return what an election compares: the term and the index of the last entry."""
         entries = replica.log or self.committed[: replica.base]
-        return entries[-1][0] if entries else 0, replica.last
+        last_term = _term_of(entries[-1]) if entries else 0
+        return last_term, replica.last

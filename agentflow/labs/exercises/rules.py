@@ -14,7 +14,7 @@ import msgspec
 from agentflow.check import Property, State
 from agentflow.check.step_properties import at_every_step
 from agentflow.errors import InvalidConfig
-from agentflow.labs.exercises.raft_monitor import Applied, Group, Replica, read_applied, read_replica
+from agentflow.labs.exercises.raft_monitor import Applied, Finding, Group, Replica, read_applied, read_replica
 from agentflow.labs.exercises.runner import Test
 
 
@@ -76,7 +76,7 @@ class _Groups:
         return read_replica(node) if name in self._group_of else None
 
     def step(self, name: str, reading: Replica | str | None) -> str:
-        return _complaint(*self._group_of[name].step(name, reading)) if name in self._group_of else ""
+        return _complaint(self._group_of[name].step(name, reading)) if name in self._group_of else ""
 
 
 class _ListingGroup:
@@ -90,12 +90,14 @@ class _ListingGroup:
 
     def step(self, name: str, reading: tuple[Replica | str, Applied | str] | None) -> str:
         replica, applied = reading or (None, [])
-        complaint = _complaint(*self._group.step(name, replica))
-        return complaint or _complaint(*self._group.check_applied(name, applied))
+        complaint = _complaint(self._group.step(name, replica))
+        return complaint or _complaint(self._group.check_applied(name, applied))
 
 
-def _complaint(wrong: str, advice: str) -> str:
-    return f"{wrong}\n{advice}" if wrong and advice else wrong
+def _complaint(finding: Finding) -> str:
+    if finding.violation and finding.advice:
+        return f"{finding.violation}\n{finding.advice}"
+    return finding.violation
 
 
 class Views:

@@ -48,7 +48,7 @@ def _terms(monitor: RaftMonitor, names: Sequence[str], width: float) -> str:
     for row, name in enumerate(names):
         y, changes = 24 + ROW * row, monitor.changes[name]
         parts.append(svg.text(0, y + 15, name, width=SIDE - 6))
-        ends = [*(at for at, _, _ in changes[1:]), monitor.now]
+        ends = [*(change.time for change in changes[1:]), monitor.now]
         for (at, term, role), end in zip(changes, ends, strict=False):
             span = _span(SIDE + at * scale, y, max(3.0, (end - at) * scale), term, role)
             parts.append(svg.hint(f"{name}: {role} in term {term} from {at:.3f} s", span))

@@ -81,7 +81,7 @@ class RaftTestbed(Testbed):
 
     def has_led(self, name: str) -> bool:
         """Return whether a node has ever been the leader."""
-        return any(role == "leader" for _, _, role in self.raft.changes[name])
+        return any(change.role == "leader" for change in self.raft.changes[name])
 
     def between(self, source: str, destination: str) -> list[Record]:
         """Return the messages that one node has sent to another."""
