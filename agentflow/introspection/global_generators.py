@@ -1,7 +1,7 @@
-"""Recognizes the global random generators of `random` and NumPy, which must never be copied.
+"""Recognizes the global random generators of `random` and NumPy, and saves or resets their state.
 
-`np.random.normal`, `random.random` and SciPy's distributions refer to them, and with a copy every task
-would draw the same numbers. A task in another process uses that process's generator.
+They must never be copied. `np.random.normal`, `random.random` and SciPy's distributions refer to them, and with a copy
+every task would draw the same numbers. A task in another process uses that process's generator.
 """
 
 from __future__ import annotations
@@ -72,6 +72,34 @@ def native_draw(name: str) -> Any:
 def jitter(low: float, high: float) -> float:
     """Return a random number for a pause. A draw from the global generator would change a seeded program's numbers."""
     return low + (high - low) * int.from_bytes(os.urandom(4)) / (1 << 32)
+
+
+def numpy_random() -> Any:
+    """Return `numpy.random` if NumPy is in use. NumPy itself imports it at the first draw, which is too late to seed it."""
+    return importlib.import_module("numpy.random") if "numpy" in sys.modules else None
+
+
+class SavedGenerators:
+    """The state of the global generator of `random` at one time, and of NumPy's if that was in use.
+
+    Examples
+    --------
+    >>> saved, first = SavedGenerators(), random.random()
+    >>> saved.restore()
+    >>> random.random() == first
+    True
+    """
+
+    def __init__(self) -> None:
+        self._numpy = numpy_random()
+        self._python_state = random.getstate()
+        self._numpy_state = self._numpy and self._numpy.get_state(legacy=False)
+
+    def restore(self) -> None:
+        """Return the generators to that state."""
+        random.setstate(self._python_state)
+        if self._numpy:
+            self._numpy.set_state(self._numpy_state)
 
 
 def reseed() -> None:

@@ -10,21 +10,18 @@ import random
 import re
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.cache.observing.randomness import PYTHON, only_pauses
-from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
+from agentflow.execution.cache.observing.randomness import only_pauses
+from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.execution.submission.definitions import functions_in, uses_in
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import given_seed, module_of_generator
 from agentflow.introspection.reach import members_along
-
-STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
-"""For each generator, the function that returns its state."""
 
 _SAMPLERS: Final = frozenset({"rvs", "sample", "train_test_split"})
 """SciPy, pandas and scikit-learn draw from NumPy's generator in these, unless they get a `random_state`."""

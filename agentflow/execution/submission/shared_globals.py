@@ -32,6 +32,7 @@ from agentflow.core.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.observing.randomness import STATES
 from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
 from agentflow.execution.submission.definitions import (
@@ -41,7 +42,7 @@ from agentflow.execution.submission.definitions import (
     is_users_function,
     uses_in,
 )
-from agentflow.execution.submission.program_seeds import STATES, seeded_generators_in, seeded_objects_in
+from agentflow.execution.submission.program_seeds import seeded_generators_in, seeded_objects_in
 from agentflow.execution.submission.settings_dicts import (
     is_small_dict,
     keys_overwritten,

@@ -32,6 +32,7 @@ from agentflow.execution.submission.arguments import shared_part
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.ids import TaskId
+from agentflow.introspection.global_generators import SavedGenerators
 from agentflow.introspection.reach import Links, reach
 
 
@@ -158,11 +159,10 @@ class TaskSeeds:
 
 def _borrowed_generators() -> contextlib.ExitStack:
     """Return a stack that restores the global generators. Saving and restoring them takes longer than seeding."""
-    import numpy.random
+    import numpy.random  # noqa: F401  # `_seed` uses it, so its state must be saved too
 
     stack = contextlib.ExitStack()
-    stack.callback(numpy.random.set_state, numpy.random.get_state(legacy=False))
-    stack.callback(random.setstate, random.getstate())
+    stack.callback(SavedGenerators().restore)
     return stack
 
 

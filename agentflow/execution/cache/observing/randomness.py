@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import random
 import types
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any, Final
 
 from agentflow._util.patching import Patches
@@ -27,6 +27,9 @@ from agentflow.introspection.global_generators import global_generator
 
 PYTHON: Final = "random"
 NUMPY_SEED_BITS: Final = 128
+
+STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
+"""For each global generator, the function that returns its state, for comparison."""
 
 _KEEP: Final = 'keep the first result with @af.cache_key(ignore="random")'
 
@@ -61,7 +64,7 @@ class Draws:
     def suspect(self, generator: str) -> None:
         """Count any further change of a global generator, unless the call has seeded it."""
         if generator not in self._before and generator not in self._seeded:
-            self._before[generator] = _state_of(generator)
+            self._before[generator] = STATES[generator]()
         if generator == NUMPY:
             _undecided.discard(self)
 
@@ -102,13 +105,7 @@ class Draws:
             self.unseeded = source
 
     def _has_advanced(self, generator: str) -> bool:
-        return generator in self._before and self._before[generator] != _state_of(generator)
-
-
-def _state_of(generator: str) -> object:
-    if generator == PYTHON:
-        return random.getstate()
-    return numpy_state()
+        return generator in self._before and self._before[generator] != STATES[generator]()
 
 
 def _counts(stack: Caller) -> bool:

@@ -9,9 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import importlib
 import random
-import sys
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from types import BuiltinMethodType
@@ -19,6 +17,7 @@ from typing import Any, Final
 
 from agentflow._util.context_variables import setting
 from agentflow.core.custom_nodes.callback_guard import Guard
+from agentflow.introspection.global_generators import SavedGenerators, numpy_random
 
 SEARCH_SEED: Final = 0
 
@@ -102,32 +101,12 @@ def _left_seeded(seed: int) -> contextlib.AbstractContextManager[None]:
 def seed_generators(seed: int) -> None:
     """Seed the global generators."""
     random.seed(seed)
-    if numpy := _numpy_random():
+    if numpy := numpy_random():
         numpy.seed(seed % 2**32)
-
-
-class SavedGenerators:
-    """The state of the global generators at one time."""
-
-    def __init__(self) -> None:
-        numpy = _numpy_random()
-        self._python = random.getstate()
-        self._numpy = numpy and numpy.get_state(legacy=False)
-
-    def restore(self) -> None:
-        """Return the generators to that state."""
-        random.setstate(self._python)
-        if self._numpy:
-            _numpy_random().set_state(self._numpy)
 
 
 def is_generator(value: Any) -> bool:
     """Return whether a value is a random generator, or a method of one."""
-    numpy = _numpy_random()
+    numpy = numpy_random()
     kinds = (random.Random, numpy.Generator, numpy.RandomState) if numpy else random.Random
     return isinstance(value.__self__ if isinstance(value, BuiltinMethodType) else value, kinds)
-
-
-def _numpy_random() -> Any:
-    """Return `numpy.random` if NumPy is in use. NumPy itself imports it at the first draw, which is too late to seed it."""
-    return importlib.import_module("numpy.random") if "numpy" in sys.modules else None

@@ -18,15 +18,11 @@ from typing import Any, BinaryIO
 import msgspec
 
 from agentflow.check.shared_state import SharedState
+from agentflow.introspection.global_generators import SavedGenerators
 from agentflow.labs.exercises.isolation.class_outline import constants_of, fingerprint, outline_of
 from agentflow.labs.exercises.isolation.student_limits import Output, limit_memory, limited, set_limits
 from agentflow.labs.exercises.isolation.student_node import Solution, StudentNode
-from agentflow.labs.exercises.isolation.student_random import (
-    SEARCH_SEED,
-    SavedGenerators,
-    is_generator,
-    seed_generators,
-)
+from agentflow.labs.exercises.isolation.student_random import SEARCH_SEED, is_generator, seed_generators
 from agentflow.runtime.class_warnings import never_called
 
 
