@@ -18,7 +18,7 @@ from typing import Any, Final
 from agentflow.check.shared_state import SHARING, SharedState, sharing_message
 from agentflow.errors.user_code import module_of
 from agentflow.execution.global_state import python_generator
-from agentflow.introspection.global_generators import global_generator
+from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
 from agentflow.model_checker.local_states import Action, Findings, LocalStates, Move
 from agentflow.model_checker.node_runner import CallbackResult
 from agentflow.model_checker.problem import Refine, profiled, user_location
@@ -258,7 +258,4 @@ def _results(outcomes: list[CallbackResult]) -> set[Any]:
 
 
 def _numpy_state() -> bytes:
-    if "numpy.random" not in sys.modules:
-        return b""
-    _, keys, position, *_ = global_generator("numpy.random").get_state()
-    return bytes(keys.tobytes() + str(position).encode())
+    return numpy_state() if NUMPY in sys.modules else b""
