@@ -1,5 +1,8 @@
 """Maps a function over many arguments in local processes.
 
+loky starts them, as it does the workers', so they never run the program's script. Anything they need from it is pickled
+by value, and it needs no `if __name__ == "__main__":`.
+
 Invariant: no process outlives its parent, and an interrupt stops them all immediately.
 """
 
@@ -9,15 +12,18 @@ import contextlib
 import functools
 import multiprocessing
 import os
+import signal
 import sys
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from types import ModuleType
-from typing import Any, TypeVar
+from multiprocessing.connection import Connection
+from multiprocessing.context import SpawnContext
+from typing import Any, TypeVar, cast
 
+from agentflow._util.system import janitor
 from agentflow.core.custom_nodes.remote_nodes import BoundToProcess
-from agentflow.executors.spawning import sigint_blocked
+from agentflow.executors.spawning import loky_process, sigint_blocked, unblock_sigint
 from agentflow.serialization.pickling import dumps, unpack
 
 Given = TypeVar("Given")
@@ -43,12 +49,13 @@ def in_processes(
     except BoundToProcess:  # it runs a solution that is being graded
         yield from ((argument, function(argument)) for argument in arguments)
         return
-    spawning = multiprocessing.get_context("spawn")
-    with ProcessPoolExecutor(count, mp_context=spawning, initializer=_end_with_parent) as pool:
+    # Nothing is sent through this pipe. The processes see it close when this one exits.
+    child_end, parent_end = multiprocessing.Pipe(duplex=False)
+    with child_end, parent_end, ProcessPoolExecutor(count, _loky_context(), _prepare, (child_end,)) as pool:
         waiting: dict[Future[Made], Given] = {}
         try:
             for argument in arguments:
-                with _starting():
+                with sigint_blocked():  # the pool may start a process
                     waiting[pool.submit(_call, sent, argument)] = argument
                 if len(waiting) >= 2 * count:
                     yield from _ended(waiting)
@@ -57,14 +64,37 @@ def in_processes(
         except BaseException:
             # The results are not needed, and waiting for the running calls could take long.
             for process in list(getattr(pool, "_processes", {}).values()):
-                process.kill()
+                if process.is_alive():
+                    janitor.kill_tree(process.pid)
             raise
+
+
+def _loky_context() -> SpawnContext:
+    """Return a context with loky's processes, and with the queues and locks of `multiprocessing`."""
+    context: Any = SpawnContext()
+    context.Process = functools.partial(loky_process(), env=_interpreter_options())
+    return cast("SpawnContext", context)
+
+
+def _interpreter_options() -> dict[str, str]:
+    """Return Python's `-O`, `-W`, `-B`, `-X dev` and `-X utf8` as environment variables, since loky passes no options."""
+    options = {
+        "PYTHONOPTIMIZE": sys.flags.optimize,
+        "PYTHONWARNINGS": ",".join(sys.warnoptions),
+        "PYTHONDONTWRITEBYTECODE": sys.flags.dont_write_bytecode,
+        "PYTHONDEVMODE": int(sys.flags.dev_mode),
+        "PYTHONUTF8": sys.flags.utf8_mode,
+    }
+    return {name: str(value) for name, value in options.items() if value}
 
 
 def _ended(waiting: dict[Future[Made], Given]) -> Iterator[tuple[Given, Made]]:
     done, _ = wait(waiting, return_when=FIRST_COMPLETED)
     for future in done:
         yield waiting.pop(future), future.result()
+
+
+# --- in the processes -------------------------------------------------------------------------------------
 
 
 @functools.lru_cache(1)
@@ -77,42 +107,17 @@ def _call(sent: bytes, argument: Any) -> Any:
     return _function(sent)(argument)
 
 
-class _WithoutScript(ModuleType):
-    """A proxy for `__main__` that hides `__file__`, so that a spawned process does not run the script again."""
-
-    def __init__(self, main: ModuleType) -> None:
-        super().__init__("__main__")
-        self._main = main
-
-    def __getattr__(self, name: str) -> Any:
-        if name == "__file__":
-            raise AttributeError(name)
-        return getattr(self._main, name)
+def _prepare(parent: Connection) -> None:
+    # The parent handles an interrupt, and kills this process.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    unblock_sigint()
+    # loky has made itself the default, which a process that the function spawns would not know.
+    multiprocessing.set_start_method("spawn", force=True)
+    threading.Thread(target=_end_with, args=(parent,), name="agentflow-parent", daemon=True).start()
 
 
-@contextlib.contextmanager
-def _starting() -> Iterator[None]:
-    """Make new processes ignore SIGINT and skip the program's main script.
-
-    The parent handles the interrupt and kills them. Anything they need from the script is pickled by
-    value, so the script needs no `if __name__ == "__main__":`.
-    """
-    main = sys.modules["__main__"]
-    sys.modules["__main__"] = _WithoutScript(main)
-    try:
-        with sigint_blocked():
-            yield
-    finally:
-        sys.modules["__main__"] = main
-
-
-def _end_with_parent() -> None:
+def _end_with(parent: Connection) -> None:
     """Exit this process when its parent exits, even if the parent was killed and could not clean up."""
-    parent = multiprocessing.parent_process()
-    assert parent is not None, "the pool started this"
-
-    def watch() -> None:
-        parent.join()
-        os._exit(1)
-
-    threading.Thread(target=watch, name="agentflow-parent", daemon=True).start()
+    with contextlib.suppress(EOFError, OSError):
+        parent.recv_bytes()
+    os._exit(1)

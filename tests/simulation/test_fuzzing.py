@@ -1,7 +1,6 @@
 """Clusters drawn from seeds: every promise kept under every fault, and a row for every seed."""
 
 import math
-import pickle
 import sys
 import warnings
 
@@ -12,7 +11,6 @@ from agentflow.core.raft import membership
 from agentflow.core.raft.log import RaftLog
 from agentflow.errors import InvalidConfig
 from agentflow.labs.fuzzing import Fuzz, Totals, fuzzed
-from agentflow.simulation import in_processes
 from agentflow.simulation.sweep import Trial, trials, try_seed
 
 
@@ -278,16 +276,3 @@ def test_a_majority_that_cannot_lead_without_the_dead_is_a_broken_promise(monkey
     assert verdict.is_violated
     assert "there is no leader" in str(verdict)
     assert "af.LastWords(2.0)" in verdict.reproduction.line
-
-
-def test_while_processes_start_other_threads_still_find_what_the_program_defines(monkeypatch):
-    class Thing:
-        pass
-
-    main = sys.modules["__main__"]
-    Thing.__module__, Thing.__qualname__ = "__main__", "Thing"
-    monkeypatch.setattr(main, "Thing", Thing, raising=False)
-    with in_processes._starting():
-        assert not hasattr(sys.modules["__main__"], "__file__")
-        assert pickle.loads(pickle.dumps(Thing)) is Thing
-    assert sys.modules["__main__"] is main
