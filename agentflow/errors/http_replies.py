@@ -39,7 +39,8 @@ def reply_of(error: BaseException) -> HttpReply:
     Examples
     --------
     >>> from urllib.error import HTTPError
-    >>> reply_of(HTTPError("https://example.org", 429, "Too Many Requests", {"Retry-After": "3"}, None))
+    >>> with HTTPError("https://example.org", 429, "Too Many Requests", {"Retry-After": "3"}, None) as error:
+    ...     reply_of(error)
     HttpReply(status=429, retry_after_secs=3.0)
     """
     seen: set[int] = set()
