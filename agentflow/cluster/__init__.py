@@ -38,6 +38,7 @@ The other modules:
 
 - `cluster`: the constructor, which picks a backend, and `connect`. `one_per_cell` reuses a cluster when its
   cell is rerun. `kernel_activity` keeps a Jupyter server from culling a kernel whose tasks execute.
+- `leaving` finishes the work at the end of a `with` block, and `script_end` has it do so at the end of a script.
 - `cache`, `schedule`: the public `Cache`, and periodic submissions.
 - `membership`, `handles`, `keyvalue`: nodes and autoscaling, their handles, and the key-value client.
 - `checking`: `Cluster.check`, and the diagram of a violation.

@@ -50,6 +50,7 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.submission.compile import Keep
 from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised
+from agentflow.execution.worker.slot_lending import order_here
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
 from agentflow.locks.checks import checked_key
 from agentflow.locks.suggestions import ARGUMENTS_OF_CLUSTER_LOCK
@@ -116,6 +117,8 @@ class ClusterAPI(Watchable, SuggestsNames):
                 job.flow, job.idempotency_key, job.commit_timeout, keep=job.keep, reuse=job.reuse
             )
             caller = progress_of(run).caller
+            if (order := order_here(self._backend.calls)) is not None:
+                caller.parent = order.run
             caller.is_owner, caller.can_look_up = True, job.idempotency_key is not None
             caller.expects_no_error = went_to_function(words)
             return run
@@ -312,7 +315,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     ) -> Run[list[Result_co]]:
         """Call a function on each row of a DataFrame, each value of a Series, or each group of a groupby.
 
-        `run.wait().table()` returns the rows with their results and errors, and `run.result()` the list of results.
+        `run.table()` returns the rows with their results and errors, and `run.result()` the list of results.
 
         Parameters
         ----------
@@ -352,7 +355,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> import agentflow as af
         >>> def area(width, height): return width * height
         >>> cluster = af.Simulation(masters=1, workers=2)
-        >>> cluster.apply(area, af.grid(width=[2, 3], height=[10])).wait().table()
+        >>> cluster.apply(area, af.grid(width=[2, 3], height=[10])).table()
            width  height  result error
         0      2      10      20  <NA>
         1      3      10      30  <NA>

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import atexit
 import contextlib
+import functools
 import importlib
 import os
 import sys
@@ -15,7 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from agentflow._util import validate
-from agentflow._util.short_tracebacks import errors_end_at_caller
+from agentflow._util.short_tracebacks import ends_at_caller, errors_end_at_caller
 from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.system.forks import in_children
 from agentflow._util.system.paths import path_of
@@ -42,17 +43,23 @@ from agentflow.cluster.kernel_activity import report_activity
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.cluster.membership import Adaptive
 from agentflow.cluster.one_per_cell import OnePerCell
+from agentflow.cluster.runs.run import progress_of
 from agentflow.cluster.runs.run_manager import RunManager
-from agentflow.cluster.runs.unattended import report_dropped, report_dropped_futures, report_unread
+from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.runs.unattended import report_dropped, report_dropped_futures
+from agentflow.cluster.runs.unread_failures import report_unread, report_unread_later, show_after_cells
+from agentflow.cluster.script_end import leave_all
 from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.task_context.initializer import initializer_of
+from agentflow.executors.processes import call_before_pools_close
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import current_kernel
 from agentflow.introspection.late_annotations import signature_of
+from agentflow.observe.status.clusters import within
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
@@ -68,6 +75,9 @@ if TYPE_CHECKING:
 # measured loads neither Tornado nor the Prometheus client.
 PAGE_MODULE: Final = "agentflow.web.page"
 METRICS_MODULE: Final = "agentflow.monitoring.cluster_metrics"
+
+SUBMISSION_SECS: Final = 1.0
+"""How long the end of a `with` block waits for a schedule that is just submitting its run."""
 
 
 class HttpServer(Protocol):
@@ -86,6 +96,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     """A cluster of masters and workers that runs in real time. The constructor returns once a leader is elected.
 
     Any thread may use it, also a task's.
+
+    The end of its `with` block, or of the script, waits for the unfinished runs, except for those that you have cancelled
+    or stopped reading. It raises `TimedOut` if they lack a quorum, a worker or running time, and `TaskFailed` for a
+    failure that you have not read, unless a variable holds the run. An exception and `close` leave at once.
 
     Parameters
     ----------
@@ -277,6 +291,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             # Not only at `close`: earlier programs may have been killed, or left their runs unfinished.
             runs.prune()
             report_activity(backend, runs.registry)
+            show_after_cells(runs)
+            call_before_pools_close(_end_script)
         except BaseException:  # the caller gets no cluster to close
             self._release(shut_down=False)
             raise
@@ -609,7 +625,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     def close(self) -> None:
         """Stop all nodes, threads and timers in this process. Unfinished runs raise `Closed` from then on.
 
-        It does not wait for runs. It logs a warning if that drops calls, or if a task's failure was never read.
+        Unlike the end of a `with` block, it does not wait for runs. It logs a warning if that drops calls, or if a task's failure was never read.
 
         Nodes at a home or on other machines keep running. A task function that is still running is given a moment to
         finish, and is then named in a `LeftRunning` warning. Closing twice, or in a forked child, does nothing.
@@ -639,28 +655,42 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         self._backend.check_can_shut_down()
         self._close(shut_down=True)
 
-    def _close(self, *, shut_down: bool, is_quiet: bool = False) -> None:
+    def _close(
+        self,
+        *,
+        shut_down: bool,
+        is_quiet: bool = False,
+        report: Callable[[list[RunProgress]], None] = report_unread,
+    ) -> None:
         # A second caller does not wait: it may be a task or the loop, for which the first one is waiting.
         if self._backend.is_forked or not self._closing.acquire(blocking=False):
             return
         try:
             if not self._backend.closed:
                 if not (is_quiet or _is_failing()):
-                    self._report_unattended()
+                    self._report_unattended(report)
                 self._stop_all(shut_down=shut_down)
         finally:
             self._closing.release()
 
-    def _report_unattended(self) -> None:
+    def _report_unattended(self, report: Callable[[list[RunProgress]], None]) -> None:
         from agentflow.cluster.integrations.as_executor import count_unfinished
 
         report_dropped_futures(count_unfinished(self._runs))
         runs = self._runs.registry.all_progress()
         if self._backend.deployment.holds_nodes:
             report_dropped(runs)
-            report_unread(runs)
+            report(runs)
         else:  # an unfinished run continues, and a later program reads it
-            report_unread(run for run in runs if run.done)
+            report([run for run in runs if run.done])
+
+    def _leave(self) -> None:
+        """Finish the work, and raise a failure that the program can no longer read."""
+        from agentflow.cluster.leaving import finish_work, raise_unread
+
+        if not (self._backend.closed or self._backend.is_forked):
+            finish_work(self._runs, [progress_of(each.last) for each in self._schedules if each.last])
+            raise_unread(self._runs)
 
     def _stop_all(self, *, shut_down: bool) -> None:
         for scaler in self._autoscalers.copy().values():
@@ -684,10 +714,17 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     def __enter__(self) -> Cluster:
         return self
 
+    @ends_at_caller
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self.close()
+        try:
+            if not _is_failure(error):
+                for schedule in self._schedules:
+                    within(SUBMISSION_SECS, schedule.stop)
+                self._leave()
+        finally:
+            self._close(shut_down=False, report=functools.partial(report_unread_later, self._runs))
 
     def __reduce__(self) -> str:
         return self._backend.__reduce__()
@@ -874,14 +911,31 @@ def open_clusters() -> list[Cluster]:
 
 def _is_failing() -> bool:
     """Return whether the caller is leaving because of an exception, which explains any unfinished work."""
-    error = sys.exception()
+    return _is_failure(sys.exception())
+
+
+def _is_failure(error: BaseException | None) -> bool:
     return bool(error.code) if isinstance(error, SystemExit) else error is not None
+
+
+def _ends_abruptly() -> bool:
+    """Return whether the program ends without having asked for the rest of its work."""
+    # Python sets `last_value` when it prints the traceback that ends a script. A kernel ends when its user says so.
+    return hasattr(sys, "last_value") or current_kernel() is not None or _is_failing()
+
+
+@functools.cache  # it may be called twice
+def _end_script() -> None:
+    from agentflow.cluster.integrations.as_executor import finish_executors
+
+    if not _ends_abruptly():
+        leave_all(open_clusters())
+    finish_executors()
 
 
 def close_all() -> None:
     """Close every open cluster, because the program ends."""
-    # Python sets `last_value` when it prints the traceback that ends a script. A kernel ends when its user says so.
-    is_quiet = hasattr(sys, "last_value") or current_kernel() is not None
+    is_quiet = _ends_abruptly()
     for cluster in list(_open):
         # One cluster's failure must not keep the others open, and warnings are of no use at exit.
         with contextlib.suppress(Exception), warnings.catch_warnings():
@@ -890,4 +944,6 @@ def close_all() -> None:
 
 
 atexit.register(close_all)
+atexit.register(_end_script)  # for a cluster that a thread has created after the main thread ended
 in_children(_open.clear)
+in_children(_end_script.cache_clear)

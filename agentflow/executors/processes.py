@@ -12,6 +12,7 @@ A call may wait `Behind` another one. It is then packed and sent while the other
 from __future__ import annotations
 
 import contextlib
+import importlib
 import logging
 import multiprocessing.process
 import multiprocessing.util
@@ -459,6 +460,7 @@ def _reset_after_fork() -> None:
     """
     _runners.clear()
     close_at_exit.cache_clear()
+    call_before_pools_close.cache_clear()
     with contextlib.suppress(AttributeError):
         multiprocessing.process._children.clear()  # type: ignore[attr-defined]
 
@@ -479,3 +481,19 @@ def close_at_exit() -> None:
     # This Python may have no such hook, or be exiting already.
     with contextlib.suppress(AttributeError, RuntimeError):
         threading._register_atexit(_close_all)  # type: ignore[attr-defined]
+
+
+@cache
+def call_before_pools_close(fn: Callable[[], None]) -> None:
+    """Call a function when the main thread ends, while our processes and the standard pools still take calls.
+
+    Those are shut down by hooks that run before non-daemon threads are joined, the last one registered first. The
+    function may be called twice.
+    """
+    close_at_exit()
+    multiprocessing.util.Finalize(None, fn, exitpriority=1)
+    # This Python may have no such hooks, or have run them already.
+    with contextlib.suppress(AttributeError, RuntimeError):
+        for pool in ("thread", "process"):
+            importlib.import_module(f"concurrent.futures.{pool}")
+        threading._register_atexit(fn)  # type: ignore[attr-defined]

@@ -24,6 +24,11 @@ def current_kernel() -> Any:
     return getattr(current_shell(), "kernel", None)
 
 
+def cell_events() -> Any:
+    """Return the object with which IPython registers callbacks for its cells, or None."""
+    return getattr(current_shell(), "events", None)
+
+
 def autoreload_magics() -> Any:
     """Return the object behind `%autoreload`, or None if that extension is not loaded."""
     shell = current_shell()

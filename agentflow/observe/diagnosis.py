@@ -11,7 +11,7 @@ from agentflow.backends.backend import BackendView
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.errors import AgentflowError, Unknown
 from agentflow.execution.cache.values import receipt_of
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.observe.explaining import (
     ClusterSnapshot,
     Explanation,
@@ -108,6 +108,23 @@ def diagnose_run(backend: BackendView, run: RunId) -> Explanation:
     task = backend.read(lambda: first_left(snapshot_of(backend), run))
     # Without its stack: a wait that has timed out must not wait for a worker too.
     return _state_of(backend, run, task or "")
+
+
+def diagnose_stuck(backend: BackendView, run: RunId) -> Explanation:
+    """Explain why a run is stuck. The masters may have finished one whose updates cannot reach this program."""
+
+    def of_cluster() -> Explanation | None:
+        snapshot = snapshot_of(backend)
+        if not snapshot.has_quorum() or snapshot.loses_all_messages():
+            return diagnose(snapshot)
+        if not snapshot.responds(CLIENT):
+            text = (
+                f"This program's node, {CLIENT!r}, is down, paused or cut off, so it cannot reach the leader."
+            )
+            return Explanation([Finding("cut", text)])
+        return None
+
+    return backend.read(of_cluster) or diagnose_run(backend, run)
 
 
 def diagnose_message(backend: BackendView, message: AgentMessage | str) -> Explanation:

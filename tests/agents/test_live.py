@@ -384,14 +384,13 @@ def test_a_submission_of_a_coroutine_that_fails_is_raised_or_else_logged_once(ke
     )
 
 
-def test_a_failed_task_that_a_coroutine_submitted_and_never_read_is_reported(caplog):
-    with af.Cluster(masters=1, workers=1) as cluster:
+def test_a_failed_task_that_a_coroutine_submitted_and_never_read_is_raised():
+    with pytest.raises(ValueError, match="never read the error"), af.Cluster(1, 1) as cluster:  # noqa: PT012
 
         async def submit_and_ignore():
             await cluster.submit(int, "x")
 
         cluster.agent("clerk").start(submit_and_ignore).result(60)
-    assert "the program never read the error" in caplog.text
 
 
 def test_a_lock_is_listed_under_the_agent_that_holds_it():

@@ -1,5 +1,7 @@
 """`cluster.check()`: a live cluster is judged as a simulation is."""
 
+from contextlib import closing
+
 import pytest
 
 import agentflow as af
@@ -16,7 +18,7 @@ EVERYTHING = {
 
 @pytest.fixture
 def cluster():
-    with af.Cluster(masters=3, workers=2) as made:
+    with closing(af.Cluster(masters=3, workers=2)) as made:
         yield made
 
 

@@ -44,7 +44,7 @@ def cluster(request):
         return
     with ThreadPoolExecutor(2) as pool:
         executor = pool if request.param == "pool" else request.param
-        with af.Cluster(masters=1, workers=1, max_tasks=2, executor=executor) as cluster:
+        with contextlib.closing(af.Cluster(masters=1, workers=1, max_tasks=2, executor=executor)) as cluster:
             yield cluster
 
 

@@ -42,7 +42,7 @@ def nothing_left_behind(watched):
 
 @pytest.fixture(scope="module")
 def cluster(nothing_left_behind):
-    with af.Cluster(masters=1, workers=1) as made:
+    with contextlib.closing(af.Cluster(masters=1, workers=1)) as made:
         yield made
 
 

@@ -6,7 +6,7 @@ import subprocess
 import sys
 import threading
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from unittest import mock
 
@@ -94,7 +94,7 @@ def cluster_in(folder, workers=1, **settings):
     """Make such a cluster; keyword arguments are settings of `worker_launcher`."""
     with mock.patch.object(local_backend, "_open_store", return_value=shared_values(folder / "values")):
         cluster = af.Cluster(masters=1, workers=workers, locks=f"sqlite:///{folder}/locks.db")
-    with cluster:
+    with closing(cluster):
         processes = Processes(cluster, folder, settings)
         cluster.read(lambda: setattr(cluster._backend.deployment.host, "launcher", processes))
         try:

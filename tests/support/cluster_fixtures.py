@@ -1,8 +1,12 @@
-"""Cluster fixtures for the tests of the public API: in virtual time, in this process, and at a home."""
+"""Cluster fixtures for the tests of the public API: in virtual time, in this process, and at a home.
+
+They close their clusters without waiting, because tests leave runs that are blocked or have failed.
+"""
 
 import fcntl
 import functools
 import threading
+from contextlib import closing
 
 import pytest
 from polling import SOON
@@ -21,7 +25,7 @@ def sim():
 @pytest.fixture(scope="module")
 def live():
     """One live cluster per module. Its threads are started early, so that the leak check does not count them."""
-    with af.Cluster(masters=3, workers=1) as cluster:
+    with closing(af.Cluster(masters=3, workers=1)) as cluster:
         together = threading.Barrier(4)
         cluster.map(lambda _: together.wait(SOON), range(4)).wait(SOON)
         yield cluster
@@ -84,7 +88,7 @@ def gate(tmp_path):
 @pytest.fixture
 def fresh():
     """A new live cluster for each test."""
-    with af.Cluster(masters=3, workers=2) as cluster:
+    with closing(af.Cluster(masters=3, workers=2)) as cluster:
         yield cluster
 
 

@@ -17,7 +17,6 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.core.task_ids import expander_id, joiner_id
 from agentflow.errors import AgentflowError
-from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches, ItemResult, outcomes_in
 from agentflow.ids import TaskId
@@ -36,11 +35,6 @@ _Outcomes: TypeAlias = tuple[list[Any], list[str | None]]
 
 def table_of(source: ResultSource, run: RunProgress, task: TaskId | None) -> pd.DataFrame:
     """Return the table of a map or a task. By default that is the run's only final map, or else every task."""
-    if not (run.done or run.is_followed):  # whoever follows the run's progress expects gaps
-        warn_of_results(
-            "the run is unfinished, and table() does not wait, so rows that have not finished are empty; write "
-            "run.wait().table() for all results, or check run.done first if you want those so far"
-        )
     maps, reader = run.flow.maps, _RowReader(source, run)
     if task is None and (final := final_map(run)) is not None:
         task = final.id

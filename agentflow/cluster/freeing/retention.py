@@ -30,7 +30,7 @@ from agentflow.cluster.freeing.freed import FIRST_RESTORED, stored_attempts
 from agentflow.cluster.freeing.reclaiming import Reclaimer
 from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.cluster.runs.unattended import report_unread
+from agentflow.cluster.runs.unread_failures import error_to_keep, report_unread
 from agentflow.core.control.commands import FIRST_CACHED, AttemptState, ForgetRun
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState
@@ -40,7 +40,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import RunOutput
 from agentflow.core.scheduling.workflow import calls_in, outline
-from agentflow.errors import InvalidConfig
+from agentflow.errors import InvalidConfig, TaskFailed
 from agentflow.ids import CLIENT, AttemptId, RunId
 from agentflow.objects.base import Key, ObjectStore
 from agentflow.objects.sizes import size_bytes
@@ -268,6 +268,8 @@ class Retention:
         Returns the memory of the runs that are forgotten.
     has_dropped_tables : bool
         Whether any run has lost its records.
+    unread_error : TaskFailed or None
+        The first failure that the program had not read by then.
     """
 
     def __init__(
@@ -280,6 +282,7 @@ class Retention:
         self.max_bytes = max_bytes
         self.max_runs = max_runs
         self.has_dropped_tables = False
+        self.unread_error: TaskFailed | None = None
         self._backend = backend
         self._dropped: deque[RunId] = deque()
         self._released: deque[RunProgress] = deque()
@@ -544,6 +547,7 @@ class Retention:
 
     def _drop_tables(self, surplus: list[RunId]) -> None:
         runs, removed = [], list(map(self.registry.remove_unless_held, surplus))
+        self.unread_error = self.unread_error or error_to_keep(filter(None, removed))
         report_unread(filter(None, removed))
         for run in removed:
             if run is not None:

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
-import functools
-import importlib
 import itertools
 import threading
 import time
@@ -26,6 +24,7 @@ from agentflow._util.system.forks import ForkGuard, free_in_children, in_childre
 from agentflow.cluster.runs import task_output
 from agentflow.cluster.runs.run import progress_of
 from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.streams.call_window import WindowEntry
 from agentflow.cluster.streams.feeder import Batch, Feeder, common_settings
 from agentflow.cluster.submitting.slot_shortage import count_slots
@@ -41,7 +40,6 @@ from agentflow.execution.submission.batches import InBatches, as_yielded
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.slot_lending import level_here
-from agentflow.executors.processes import close_at_exit
 from agentflow.runtime.wait import interrupt_safe_future
 
 T = TypeVar("T")
@@ -102,10 +100,11 @@ class ClusterExecutor(Executor):
         self._count_slots()
         self._thread: threading.Thread | None = None
         self._is_closed = False
+        self._is_awaited = False
+        """Whether the thread exits as soon as it is idle."""
         self._last_caller: _Caller | None = None
         self._cell = contextvars.Context()
         """The context of the latest submission, in which ipykernel finds the cell for the calls' output."""
-        _finish_at_exit()
         with _executors_lock:
             _executors.add(self)
 
@@ -244,8 +243,9 @@ class ClusterExecutor(Executor):
             return self._window.count + sum(not call.future.cancelled() for call in self._waiting)
 
     def _wake(self) -> threading.Thread | None:
-        """Wake the thread so that it checks whether it can exit, and return it."""
+        """Have the thread exit as soon as it is idle, and return it."""
         with self._condition:
+            self._is_awaited = True
             self._condition.notify_all()
             return self._thread
 
@@ -279,7 +279,7 @@ class ClusterExecutor(Executor):
             if self._thread is not threading.current_thread():  # its start was interrupted
                 return False
             if not (self._admit() or self._feeder.has_news):
-                idle_secs = 0.0 if self._is_closed or _exiting.is_set() else IDLE_SECS
+                idle_secs = 0.0 if self._is_awaited or _exiting.is_set() else IDLE_SECS
                 secs = task_output.POLL_SECS if self._window.count else idle_secs
                 self._condition.wait(POLL_SECS if self._waiting else secs)
             admitted, self._admitted = self._admitted, []
@@ -399,23 +399,24 @@ _exiting = threading.Event()
 in_children(_executors.clear)
 
 
-@functools.cache
-def _finish_at_exit() -> None:
-    """Wait for all calls at exit, before the pools that run the cluster's tasks are shut down.
-
-    Those are shut down by hooks that run before non-daemon threads are joined, the last one registered first.
-    """
-    # This Python may have no such hooks, or have run them already. The thread is still joined.
-    with contextlib.suppress(AttributeError, RuntimeError):
-        for pool in ("thread", "process"):
-            importlib.import_module(f"concurrent.futures.{pool}")
-        close_at_exit()
-        threading._register_atexit(_finish_all)  # type: ignore[attr-defined]
-
-
 def count_unfinished(runs: RunManager) -> int:
     """Return the number of unfinished calls in all executors of a cluster."""
-    return sum(each._count_unfinished() for each in _all_executors() if each._runs is runs)
+    return sum(each._count_unfinished() for each in _executors_of(runs))
+
+
+def has_calls(runs: RunManager) -> bool:
+    """Return whether an executor of a cluster is still at work, if only on the callbacks of its last future."""
+    threads = [each._wake() for each in _executors_of(runs)]
+    return any(thread is not None and thread is not threading.current_thread() for thread in threads)
+
+
+def unfinished_runs(runs: RunManager) -> list[RunProgress]:
+    """Return the runs that the executors of a cluster are waiting for."""
+    return [run for each in _executors_of(runs) for run in each._feeder.unfinished_runs()]
+
+
+def _executors_of(runs: RunManager) -> list[ClusterExecutor]:
+    return [each for each in _all_executors() if each._runs is runs]
 
 
 def _all_executors() -> list[ClusterExecutor]:
@@ -423,7 +424,8 @@ def _all_executors() -> list[ClusterExecutor]:
         return list(_executors)
 
 
-def _finish_all() -> None:
+def finish_executors() -> None:
+    """Wait for the calls of all executors, because the program ends. As with the standard ones, an exception does not prevent that."""
     _exiting.set()
     # A call or a callback may submit more work to another executor.
     while threads := [thread for each in _all_executors() if (thread := each._wake()) and thread.is_alive()]:

@@ -6,5 +6,6 @@
   `process_errors` its note if only calls in a process raise it. `raised_errors` reads what its function raised.
 - `completion` and `like_futures` wait for several runs, and `task_waits` is a task's wait for a part of one.
 - `task_output` shows what tasks print to the code that waits for them. `failing_jobs` warns of errors that retries hide.
-- `unattended` reports dropped calls, unread failures, and the runs that an error or an interrupt leaves behind.
+- `unattended` decides which runs the program still wants, and reports those that `close`, an error or an interrupt leaves
+  behind. `unread_failures` raises, shows or logs the failures that it has not read.
 """

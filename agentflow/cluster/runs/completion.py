@@ -147,6 +147,7 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
         """When the first run was added, on the clock of its backend."""
         self._shows_progress = progress
         self._watcher: Watcher | None = None
+        self._has_begun = False
         for run in runs:
             self.add(run)
 
@@ -166,6 +167,8 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
             if run in self._members:
                 return
             self._members.add(run)
+            if self._has_begun:
+                progress.note_loop_begun()
             self._unread[ended] = run
 
         def wake(future: Future[None]) -> None:
@@ -208,11 +211,17 @@ class _FinishedRuns(SuggestsNames, Iterator[Run[T]]):
             interrupt.add_note(f"The same rule applies to {plural(len(runs) - SHOWN_RUNS, 'more run')}")
 
     def _next_run(self) -> Run[T]:
+        with self._changed:
+            if not self._has_begun:
+                self._has_begun = True
+                for member in self._members:
+                    progress_of(member).note_loop_begun()
         while True:
             with self._changed:
                 if self._finished:
                     run = self._unread.pop(self._finished.popleft())
                     self._members.remove(run)
+                    progress_of(run).caller.has_stopped_reading = False
                     self._yielded += 1
                     self._failed += not progress_of(run).ok
                     return run

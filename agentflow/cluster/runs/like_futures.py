@@ -32,11 +32,16 @@ class Waiters:
                 raise Refused(
                     "concurrent.futures cannot advance the time of a simulation; write: for run in af.as_completed(runs)"
                 )
+            run.caller.has_stopped_reading = False
             run.waiters[waiter] = lambda: (waiter.add_result if run.ok else waiter.add_exception)(handle)
 
     def remove(self, waiter: Any) -> None:
         """Stop notifying a waiter."""
-        self._run.waiters.pop(waiter, None)
+        if self._run.waiters.pop(waiter, None) is None:
+            return
+        # Waiting for the first of several runs is also how a program limits the number that it has submitted.
+        has_its_first = type(waiter).__name__ == "_FirstCompletedWaiter" and waiter.event.is_set()
+        self._run.caller.has_stopped_reading = not has_its_first
 
 
 def went_to_function(words: Mapping[str, Any]) -> bool:

@@ -3,8 +3,7 @@
 It concerns the runs that `submit`, `map` and `apply` have returned, and the futures of `as_executor`.
 Streams and schedules look after their own.
 
-Dropped calls and unread failures are logged, as asyncio does. A Python warning can be turned into an error, which would
-make `close` raise.
+The calls that `close` drops are logged. A Python warning can be turned into an error, which would make it raise.
 """
 
 from __future__ import annotations
@@ -12,17 +11,16 @@ from __future__ import annotations
 import functools
 import logging
 import weakref
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final, Protocol
 
 from agentflow._util.text import plural
 from agentflow.backends.masters import ignore_reply
 from agentflow.backends.realtime_backend import RealtimeBackend
-from agentflow.cluster.runs.run_items import final_map, final_tasks, is_in_chunks
+from agentflow.cluster.runs.run_items import final_map, is_in_chunks
 from agentflow.cluster.runs.run_progress import RunProgress
-from agentflow.cluster.runs.task_errors import reason_of
 from agentflow.core.control.commands import CancelRun
-from agentflow.core.control.runs import SETTLED, StateCode
+from agentflow.core.control.runs import SETTLED
 from agentflow.core.nodes.client import Command
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.ids import CLIENT, RunId
@@ -55,19 +53,34 @@ class Runs(Protocol):
 # --- Closing ------------------------------------------------------------------------------------------------
 
 
-def report_dropped(runs: Iterable[RunProgress]) -> None:
+def wanted_among(runs: Sequence[RunProgress]) -> list[RunProgress]:
+    """Return the runs, out of all in their order of submission, whose calls the program expects to be made.
+
+    Giving up a run also gives up those that its tasks have submitted, and those whose results no other run takes.
+    """
+    given_up: set[RunId] = set()
+    is_needed: dict[RunId, bool] = {}
+    for run in reversed(runs):  # a run is younger than its sources
+        is_wanted = is_needed.get(run.id, True) and not run.is_given_up
+        if not is_wanted:
+            given_up.add(run.id)
+        for source in _sources_of(run):
+            is_needed[source] = is_wanted or is_needed.get(source, False)
+    for run in runs:  # and than its parent
+        if run.caller.parent in given_up:
+            given_up.add(run.id)
+    return [run for run in runs if run.caller.is_owner and run.id not in given_up]
+
+
+def report_dropped(runs: Sequence[RunProgress]) -> None:
     """Warn of the calls that closing a cluster drops. A thread that waits for a result gets `Closed` instead."""
-    dropped = [
-        run
-        for run in runs
-        if run.caller.expects_all_calls and run.left and not (run.done or run.task_waiters)
-    ]
+    dropped = [run for run in wanted_among(runs) if run.left and not (run.done or run.task_waiters)]
     if dropped:
         _log.warning(
-            "agentflow: closing the cluster dropped %s of %s. A cluster does not wait at the end of a `with` block or a "
-            "script; write cluster.map(...).wait() or run.wait() first, or run.cancel() if you do not need them",
-            plural(sum(map(_calls_left, dropped)), "unfinished call"),
-            _names_of(dropped),
+            "agentflow: closing the cluster dropped %s of %s. close() does not wait, unlike the end of a `with` block; "
+            "call run.wait() first, or run.cancel() if you do not need them",
+            plural(sum(map(calls_left, dropped)), "unfinished call"),
+            names_of(dropped),
         )
 
 
@@ -81,34 +94,13 @@ def report_dropped_futures(count: int) -> None:
         )
 
 
-def report_unread(runs: Iterable[RunProgress]) -> None:
-    """Warn of the failures in these runs, which nobody will read any more."""
-    failed = [run for run in runs if _has_unread_failure(run)]
-    if failed:
-        at = failed[0].states.index(StateCode.FAILED)
-        _log.warning(
-            "agentflow: %s of %s failed, and the program never read the error; run.result() raises it. The first was %s",
-            plural(sum(run.states.count(StateCode.FAILED) for run in failed), "task"),
-            _names_of(failed),
-            reason_of(failed[0].errors.get(at)),
-        )
-
-
-def _has_unread_failure(run: RunProgress) -> bool:
-    caller = run.caller
-    is_handled = caller.has_seen_failure or caller.has_cancelled or caller.has_passed_on
-    if is_handled or not (caller.is_owner and run.errors):
-        return False
-    # A failure that does not reach a final task was handled by the workflow, as with `when="all_done"`.
-    return any(run.states[run.roots.get(at, at)] == StateCode.FAILED for at in final_tasks(run))
-
-
-def _names_of(runs: list[RunProgress]) -> str:
+def names_of(runs: list[RunProgress]) -> str:
+    """Name the first few runs, and count the others."""
     names = ", ".join(f"{run.id} ({run.flow.name})" for run in runs[:SHOWN_RUNS])
     return names if len(runs) <= SHOWN_RUNS else f"{names} and {plural(len(runs) - SHOWN_RUNS, 'more run')}"
 
 
-def _calls_left(run: RunProgress) -> int:
+def calls_left(run: RunProgress) -> int:
     """Count the unsettled calls of the user's functions. A chunk makes several, and the placeholder of an input none."""
 
     def unsettled(tasks: Iterable[str]) -> list[str]:
@@ -124,7 +116,7 @@ def _calls_left(run: RunProgress) -> int:
 
 def note_other_calls(runs: Runs, run: RunProgress, error: BaseException) -> None:
     """Say in the error of one call how many others go on, and how to stop them."""
-    if not run.done and (left := _calls_left(run)):
+    if not run.done and (left := calls_left(run)):
         error.add_note(
             f"{run.id} continues with {plural(left, 'other call')}; {_cancelling_line(runs, run)} stops it"
         )

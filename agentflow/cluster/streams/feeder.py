@@ -20,6 +20,7 @@ from agentflow.backends.backend import Backend
 from agentflow.cluster.runs.results import ResultReader, raised_by
 from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.task_output import OutputLimit, TaskOutput, wait_showing
 from agentflow.cluster.runs.task_waits import waiting_for_part
 from agentflow.cluster.streams.call_window import CallWindow
@@ -214,10 +215,14 @@ class Feeder(Generic[T]):
             if not wait_showing(backend, wait, timeout, self.outputs) and timeout is None:
                 raise TimedOut(f"{run} will not finish {what}. {diagnose_run(backend, run)}", run=run)
 
+    def unfinished_runs(self) -> list[RunProgress]:
+        """Return the runs of the batches that have not finished."""
+        with self.changed:
+            return [each.progress for each in self._unfinished]
+
     def outputs(self) -> list[TaskOutput]:
         """Return the output of each unfinished run."""
-        with self.changed:
-            return [each.progress.output for each in self._unfinished]
+        return [run.output for run in self.unfinished_runs()]
 
     def renew_output_limit(self) -> None:
         """Count the output of later batches as that of another job."""

@@ -35,6 +35,11 @@ def commit_problems(snapshot: ClusterSnapshot) -> list[Finding]:
     return found
 
 
+def is_electing(snapshot: ClusterSnapshot) -> bool:
+    """Return whether masters that lack a leader with a majority can elect one without help."""
+    return _leaderless(snapshot).cause == "election"
+
+
 def _clock_speed(snapshot: ClusterSnapshot) -> list[Finding]:
     if snapshot.speed == 0:
         text = "The cluster's clock is stopped, so nothing happens: set cluster.speed above 0."

@@ -136,6 +136,10 @@ class ClusterSnapshot(msgspec.Struct, frozen=True):
         blocked = self.deployment.host.network.blocked
         return bool(blocked(one, other) or blocked(other, one))
 
+    def loses_all_messages(self) -> bool:
+        """Whether the network drops every message."""
+        return self.deployment.host.network.describe().get("loss") == 1
+
     def is_unreachable(self, node_id: NodeId) -> bool:
         """Whether a node is down, paused or partitioned from the leader."""
         leader = self.deployment.leader()

@@ -1,5 +1,7 @@
 """With `batch_size=`, the cache has an entry for each row, whatever call computed it."""
 
+from contextlib import closing
+
 import pandas as pd
 import pytest
 from cached import Notebook, cached_tasks, reasons
@@ -32,7 +34,7 @@ def book(tmp_path):
 
 @pytest.fixture
 def cluster(book):
-    with book.cluster() as made:
+    with closing(book.cluster()) as made:
         yield made
 
 

@@ -2,6 +2,7 @@
 
 import functools
 import sys
+from contextlib import closing
 
 import pandas as pd
 import pytest
@@ -50,7 +51,7 @@ def book(tmp_path):
 
 @pytest.fixture
 def cluster(book):
-    with book.cluster() as made:
+    with closing(book.cluster()) as made:
         yield made
 
 

@@ -300,6 +300,7 @@ def test_the_table_does_not_advance_a_simulation_and_survives_closing(sim):
     assert (list(run.table()), sim.now) == (["x", "result", "error"], now)
     with af.Cluster(masters=1, workers=0) as cluster:
         run = cluster.apply(lambda x: x, af.grid(x=[-1]))
+        cluster.close()
     assert run.table().error[0].startswith("Closed: ")
 
 

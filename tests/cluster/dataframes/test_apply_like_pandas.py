@@ -394,14 +394,25 @@ def test_a_misspelt_axis_gets_a_warning(sim, axis):
         sim.apply(lambda epochs=3, max_depth=1: 0, af.grid(**{axis: [1]}))
 
 
-def test_the_table_of_an_unfinished_run_warns_unless_the_run_is_being_polled():
-    run = af.Simulation(masters=1, workers=0).apply(len, SALES)
+def test_the_table_of_an_unfinished_run_waits_unless_the_run_is_being_polled(sim):
+    run = sim.apply(len, SALES, duration=5)
     assert "3 left" in repr(run)
-    with pytest.warns(UserWarning, match=r"unfinished.*run.wait\(\).table\(\)") as caught:  # noqa: PT031
-        run.table()
-        assert not run.done
-        run.table()
-    assert [each.filename for each in caught] == [__file__]
+    assert run.table().result.count() == 3
+    polled = sim.apply(len, SALES, duration=5)
+    assert not polled.done
+    assert polled.table().result.count() == 0
+
+
+def test_the_table_of_a_map_waits_for_all_its_rows_but_not_for_later_tasks(sim):
+    flow = af.Workflow()
+    static = flow.map(int, ["one", "2"], duration=5)
+    dynamic = flow.map(int, flow.add(list, "12", duration=10))
+    flow.add(sum, dynamic, duration=100, id="total")
+    run = sim.submit(flow)
+    assert run.table(static).error.notna().tolist() == [True, False]
+    assert run.table(dynamic).result.tolist() == [1, 2]
+    assert sim.now < 100
+    assert run.table().result["total"] == 3
 
 
 def test_ordinary_maps_and_unused_columns_get_no_warning(sim):

@@ -3,6 +3,7 @@
 import gc
 import threading
 import weakref
+from contextlib import closing
 
 import numpy as np
 import pytest
@@ -183,7 +184,7 @@ def fail_with_long_message(number):
     ids=["many tasks", "output", "errors"],
 )
 def test_records_of_dropped_runs_count_against_the_budget_without_the_collector(no_floor, fn, items):
-    with af.Cluster(masters=1, workers=1, keep_bytes=2 * MB) as cluster, garbage.gc_paused():
+    with closing(af.Cluster(masters=1, workers=1, keep_bytes=2 * MB)) as cluster, garbage.gc_paused():
         small = cluster.submit(abs, -1).wait(SOON).id
         keyed = cluster.map(abs, range(130), idempotency_key="once").wait(SOON).id
         held = cluster.map(abs, range(200)).wait(SOON)

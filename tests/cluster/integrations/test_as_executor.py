@@ -11,6 +11,7 @@ import threading
 import time
 import weakref
 from concurrent.futures import FIRST_COMPLETED, wait
+from contextlib import closing
 
 import dask
 import numpy as np
@@ -122,7 +123,7 @@ def test_futures_end_one_by_one_and_a_loop_can_await_them(live):
 
 
 def test_no_future_outlives_its_cluster():
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with closing(af.Cluster(masters=1, workers=1)) as cluster:
         pool = cluster.as_executor()
         future = pool.submit(until, lambda: cluster._backend.launcher.is_closing)
         until(lambda: cluster.runs)

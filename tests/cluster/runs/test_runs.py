@@ -601,7 +601,7 @@ def test_the_functions_of_a_cancelled_run_go_on_without_a_warning(caplog):
 
 def test_calls_that_keep_running_after_their_timeouts_cause_one_warning(caplog):
     gate = threading.Event()
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with contextlib.closing(af.Cluster(masters=1, workers=1)) as cluster:
         cluster.map(lambda _: gate.wait(SOON), range(4), timeout=0.01, retries=0).wait(SOON)
         until(lambda: "timed out, but is still running in" in caplog.text)
         assert (

@@ -19,7 +19,7 @@ from agentflow.core.nodes.messages import Printed, Progress
 
 @pytest.fixture
 def cluster():
-    with af.Cluster(masters=1, workers=1) as made:
+    with contextlib.closing(af.Cluster(masters=1, workers=1)) as made:
         yield made
 
 

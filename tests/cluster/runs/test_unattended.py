@@ -50,7 +50,7 @@ def test_closing_counts_dropped_calls_and_unread_failures(caplog):
     importlib.import_module(
         "opentelemetry.trace"
     )  # a run's span then counts the failures, but the program does not
-    with af.Cluster(1, 1) as cluster:
+    with contextlib.closing(af.Cluster(1, 1)) as cluster:
         cluster.submit(sum, stuck(cluster))
         stuck(cluster, chunksize=4)
         list(af.as_completed([failed(cluster)]))
@@ -61,7 +61,7 @@ def test_closing_counts_dropped_calls_and_unread_failures(caplog):
 
 
 def test_closing_counts_the_unfinished_calls_of_an_executor(caplog):
-    with af.Cluster(1, 1) as cluster:
+    with contextlib.closing(af.Cluster(1, 1)) as cluster:
         assert cluster.as_executor().submit(abs, -1).result(SOON) == 1
         pool = cluster.as_executor(group="none")
         futures = [pool.submit(abs, n) for n in range(100)]

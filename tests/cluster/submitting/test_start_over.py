@@ -3,6 +3,7 @@
 import linecache
 import sys
 import types
+from contextlib import closing
 
 import pandas as pd
 import pytest
@@ -32,7 +33,7 @@ def book(tmp_path):
 def cluster(book, monkeypatch):
     monkeypatch.setattr(start_over, "SLOW_CALL_SECS", 0)
     monkeypatch.setattr(start_over, "SLOW_MAP_SECS", 0)
-    with book.cluster() as made:
+    with closing(book.cluster()) as made:
         yield made
 
 

@@ -297,7 +297,9 @@ def flaky(tmp_path):
 @pytest.fixture(params=["threads", "processes"])
 def one_process(request):
     workers = 3 if request.param == "threads" else 1
-    with af.Cluster(masters=1, workers=workers, max_tasks=1, executor=request.param) as cluster:
+    with contextlib.closing(
+        af.Cluster(masters=1, workers=workers, max_tasks=1, executor=request.param)
+    ) as cluster:
         yield cluster
 
 
@@ -379,7 +381,7 @@ def test_a_task_that_catches_the_error_of_a_loader_can_try_it_again(one_process,
 
 def test_a_failed_loader_still_runs_for_other_arguments_and_for_the_program(flaky):
     cell = flaky(failures=2 * MAX_FAILURES)
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with contextlib.closing(af.Cluster(masters=1, workers=1)) as cluster:
         cluster.map(cell.model, ["small", "large"] * 8).wait(SOON)
     assert cell.loads() == 2 * MAX_FAILURES
     assert cell.model("small") == 10

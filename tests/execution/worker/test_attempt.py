@@ -87,7 +87,7 @@ def clusters(nothing_left_behind):
         if kind not in made:
             executor, slots = stack.enter_context(EXECUTORS[kind]()), 1 if kind in OURS else 4
             made[kind] = stack.enter_context(
-                af.Cluster(masters=1, workers=1, max_tasks=slots, executor=executor)
+                contextlib.closing(af.Cluster(masters=1, workers=1, max_tasks=slots, executor=executor))
             )
         return made[kind]
 
@@ -100,7 +100,7 @@ def cluster(clusters, kind):
     if (
         kind == "threads"
     ):  # pytest replaces `sys.stdout` for each test, and only a new thread captures it again
-        with af.Cluster(masters=1, workers=1, max_tasks=1) as made:
+        with contextlib.closing(af.Cluster(masters=1, workers=1, max_tasks=1)) as made:
             yield made
     else:
         yield clusters(kind)

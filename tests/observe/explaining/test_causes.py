@@ -11,6 +11,7 @@ import pickle
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from urllib.error import HTTPError
 
 import msgspec
@@ -601,7 +602,7 @@ def test_a_task_that_waits_for_a_run_says_what_that_comes_down_to():
 
 @shows("slots_kept")
 def test_tasks_that_keep_every_slot_while_they_wait_for_runs_are_named():
-    with ThreadPoolExecutor(1) as pool, af.Cluster(masters=1, workers=1, executor=pool) as cluster:
+    with ThreadPoolExecutor(1) as pool, closing(af.Cluster(masters=1, workers=1, executor=pool)) as cluster:
         cluster.submit(lambda: cluster.submit(int).result(), id="whole")
         until(lambda: cluster.diagnose().cause == "slots_kept")
         said = cluster.diagnose()
@@ -916,7 +917,7 @@ def test_an_election_is_said_to_be_under_way_only_while_somebody_stands():
 @shows("stopped", "slowed", "closed")
 def test_time_that_stands_still_or_is_slowed_is_said():
     go_on = threading.Event()
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with closing(af.Cluster(masters=1, workers=1)) as cluster:
         run = cluster.submit(lambda: go_on.wait(SOON), id="hold")
         until(lambda: cluster.plane().live)
         cluster.speed = 0

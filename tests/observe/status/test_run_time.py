@@ -4,6 +4,7 @@ import random
 import re
 import threading
 import time
+from contextlib import closing
 
 import pytest
 from polling import SOON, until
@@ -248,7 +249,7 @@ def test_a_run_without_any_worker_is_told_to_add_one_until_it_has_started():
 
 
 def test_a_run_that_was_dropped_says_so_and_gets_no_advice():
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with closing(af.Cluster(masters=1, workers=1)) as cluster:
         chunks = cluster.map(abs, range(4), chunksize=2).wait()
         run = cluster.map(abs, range(3), group="none")
     said = run.explain()
