@@ -8,12 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import logging
 from collections.abc import Callable, Coroutine
 from dataclasses import dataclass
 from types import CodeType
 from typing import Any, TypeVar
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow.agents.call import Call
 from agentflow.agents.consumer import current, current_agent
 from agentflow.agents.definition import Definition
@@ -22,7 +22,7 @@ from agentflow.errors import Closed
 
 T = TypeVar("T")
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 
 
 @dataclass(slots=True, eq=False)

@@ -12,17 +12,17 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import threading
 from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Protocol, TypeVar, cast
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow._util.system.forks import free_in_children
 from agentflow.errors import Refused, TimedOut
 
 T = TypeVar("T")
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 _lock = free_in_children(threading.Lock())
 
 

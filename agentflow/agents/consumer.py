@@ -15,7 +15,6 @@ import asyncio
 import contextlib
 import contextvars
 import inspect
-import logging
 import math
 import time
 from collections.abc import AsyncGenerator, Callable, Generator
@@ -24,6 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow.agents.bus import Bus
 from agentflow.agents.handlers import Handler, Handlers
 from agentflow.agents.thread import HandlerThread
@@ -36,7 +36,7 @@ from agentflow.execution.worker.failures import report_of
 READER_TIMEOUT_SECS: Final = 600.0
 """A streaming handler fails if its reader asks for no more parts for this many seconds."""
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 _HANDLED = Outcome("handled")
 _EXPIRED = Outcome("expired")
 _UNHANDLED = Outcome("unhandled")

@@ -18,6 +18,7 @@ from rich.markup import escape
 from agentflow.cli import INTERRUPTED, exit_at_once
 from agentflow.cli.output import TextConsole
 from agentflow.errors import AgentflowError, TaskFailed
+from agentflow.errors.text_secrets import mask_secrets
 
 P = ParamSpec("P")
 
@@ -34,6 +35,8 @@ def report_error(error: BaseException) -> int:
         message = str(reason)
         if isinstance(reason, OSError) and reason.filename is not None and not isinstance(reason, TaskFailed):
             message = f"{reason.filename}: {reason.strerror}"
+        if reason is not error:  # a cause may be the exception of a task
+            message = mask_secrets(message)
         screen.print(f"[red]{type(reason).__name__}[/]: {escape(message)}", highlight=False, soft_wrap=True)
         reason = reason.__cause__ if isinstance(reason, AgentflowError) else None
     _discard_unwritable_output()

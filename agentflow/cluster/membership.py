@@ -21,6 +21,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.custom_nodes.topology import naming_hint
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors import AgentflowError, InvalidConfig, NoSuchNode, Refused, TimedOut
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.ids import CLIENT, NodeId, TaskId
 from agentflow.introspection.late_annotations import signature_of
 
@@ -232,7 +233,7 @@ class Membership:
                 f"mark_unhealthy needs a reason, as in mark_unhealthy({worker_id!r}, 'disk full')",
                 field="error",
             )
-        reason = sendable(str(error) or type(error).__name__)[:MAX_REASON_CHARS]
+        reason = sendable(mask_secrets(str(error)) or type(error).__name__)[:MAX_REASON_CHARS]
         return list(self._send_drain(MarkUnhealthy(worker_id, reason)))
 
     def _send_drain(self, command: DrainWorker | MarkUnhealthy) -> Any:

@@ -12,7 +12,6 @@ import datetime as dt
 import enum
 import functools
 import hashlib
-import logging
 import sys
 import threading
 import time
@@ -24,6 +23,7 @@ from types import BuiltinMethodType, CellType, FunctionType, MethodType, ModuleT
 from typing import Any, Final, TypeAlias
 from zoneinfo import ZoneInfo
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow._util.numeric import seconds
 from agentflow.cluster.runs.run import Run
 from agentflow.cluster.runs.run_manager import RunManager
@@ -43,7 +43,7 @@ from agentflow.introspection.code_reading import reading_of
 
 Work: TypeAlias = Workflow | Callable[[], Any]
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 
 POLL_SECS: Final = 20.0
 """The longest sleep between readings of the clock, which may be changed or jump after a suspend."""

@@ -22,6 +22,7 @@ When the outcome is not certain, an operation raises `Unknown`. Retrying it with
 
 `tracebacks` builds tracebacks that show only the user's frames, and `user_code` decides which frames those are.
 `http_replies` reads the status and the `Retry-After` header in the error of an HTTP library.
+`url_secrets` hides the secrets of one URL, and `text_secrets` those in a message, a traceback or a log.
 """
 
 from __future__ import annotations

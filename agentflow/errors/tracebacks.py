@@ -15,6 +15,7 @@ from functools import lru_cache
 from types import CodeType, FrameType, TracebackType
 from typing import Any, Final, NamedTuple
 
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.errors.user_code import is_library, is_ours, module_of
 
 _SYNTHETIC: Final = "a frame made by agentflow"
@@ -232,7 +233,8 @@ def for_ipython(error: BaseException) -> list[str]:
     )
     if sys.modules["IPython"].version_info < (8, 14):  # it does not print notes
         lines += getattr(shown, "__notes__", ())
-    return lines
+    # The chain, the notes and the source lines are saved with the notebook.
+    return list(map(mask_secrets, lines))
 
 
 def _displayed_cause(error: BaseException) -> BaseException:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import itertools
-import logging
 import os
 import sys
 import threading
@@ -19,6 +18,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NoReturn, TypeAlias
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow._util.system.forks import ForkGuard
 from agentflow.errors import Closed, InvalidConfig
 from agentflow.executors.base import THREAD_TIME, BoundCall, CallOutcome, Clock, Done, perform
@@ -26,7 +26,7 @@ from agentflow.executors.peak_memory import peak_meter
 from agentflow.executors.thread_stack import TaskThread, ThreadStack
 from agentflow.task_output import captured_output
 
-log = logging.getLogger("agentflow.executors")
+log = masked_logger("agentflow.executors")
 
 EXIT_SECS = 10.0
 """How long `close` waits for an idle thread to exit."""

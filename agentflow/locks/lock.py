@@ -22,9 +22,9 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.suggestions import suggests_arguments
-from agentflow._util.url_secrets import has_ambiguous_password, hide_secrets
 from agentflow._util.views import Viewable
 from agentflow.errors import Unknown
+from agentflow.errors.url_secrets import has_ambiguous_password, hide_secrets
 from agentflow.locks.acquire import LockWaiter, local_waiters
 from agentflow.locks.awaited import must_await
 from agentflow.locks.checks import (

@@ -1,6 +1,7 @@
 """Formats log records as text for people, or as JSON for log collectors.
 
 A JSON record is always one line, whatever it contains. Fields passed as `extra=` never replace the standard ones.
+Both formats mask secrets.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import msgspec
 
 from agentflow._util.text import visible, visible_lines
 from agentflow.core.nodes.messages import sendable
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.execution.task_context.output_hooks import STAMP
 
 __all__ = ["JsonFormatter", "TextFormatter"]
@@ -47,7 +49,10 @@ class JsonFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the record as a line of JSON."""
-        fields = self._fields(record)
+        fields = {
+            name: mask_secrets(value) if isinstance(value, str) else value
+            for name, value in self._fields(record).items()
+        }
         try:
             return msgspec.json.encode(fields, enc_hook=_text).decode()
         except (TypeError, ValueError, RecursionError, OverflowError):
@@ -94,7 +99,7 @@ class TextFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         """Return the line and its traceback, with control characters escaped."""
-        return visible_lines(super().format(record))
+        return visible_lines(mask_secrets(super().format(record)))
 
     def formatMessage(self, record: logging.LogRecord) -> str:
         """Return the line without a traceback."""

@@ -7,7 +7,6 @@ depends on a write is held until that write is durable.
 from __future__ import annotations
 
 import functools
-import logging
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
@@ -17,6 +16,7 @@ from typing import Any, ClassVar, Protocol
 
 import msgspec
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow.core.custom_nodes.callback_errors import report_error
 from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.core.machine import (
@@ -35,6 +35,7 @@ from agentflow.core.machine import (
 from agentflow.core.raft import Message
 from agentflow.core.record import Record, word_of
 from agentflow.errors import Refused
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.hosted_node import HostedNode, PendingRequests
 from agentflow.runtime.ports import Disk, Driver, Launcher, NoteObserver, save
@@ -43,7 +44,7 @@ from agentflow.transport.base import Wires
 from agentflow.transport.codec import TYPES
 from agentflow.transport.network import Traffic
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 
 
 class PerformerHost(Protocol):
@@ -292,9 +293,9 @@ class Performer:
 
     def fail(self, node: HostedNode, error: Exception, cause: int) -> None:
         """Record an exception from a machine and crash its node."""
-        text = f"{type(error).__name__}: {error}"
+        text = mask_urls(f"{type(error).__name__}: {error}")
         node.raised = text
-        report = {"error": text, "traceback": "".join(traceback.format_exception(error))}
+        report = {"error": text, "traceback": mask_urls("".join(traceback.format_exception(error)))}
         self._host.trace.append(self._host.driver.now, node.id, "error", cause, payload=report)
         self.stop(node, "crash", "error")
         if self._host.strict:

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from agentflow.errors import AgentflowError, RemoteError, TaskFailed
 from agentflow.errors.http_replies import keep_reply
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.errors.tracebacks import Place, places_of, traceback_of
 from agentflow.introspection.reach import walk
 from agentflow.serialization.pickling import dumps, is_picklable, unpack, with_exception_reducer
@@ -67,7 +68,7 @@ def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes
             _Sent(
                 _packed(each),
                 type(each).__qualname__,
-                message_of(each),
+                mask_secrets(message_of(each)),
                 places_of(each.__traceback__),
                 at.get(id(each.__cause__)),
                 at.get(id(each.__context__)),
@@ -360,8 +361,9 @@ class _Outline(NamedTuple):
 
 
 def _outline_of(error: BaseException) -> bytes:
-    """Serialize an exception's class and notes, its numbers, and the strings that are part of its message."""
-    text = message_of(error)
+    """Serialize an exception's class and notes, its numbers, and the strings that are part of its message, all masked."""
+    message = message_of(error)
+    text = mask_secrets(message)
 
     def is_kept(value: Any) -> bool:
         if type(value) is str:  # a traceback also shows the file and the line of a SyntaxError
@@ -369,12 +371,16 @@ def _outline_of(error: BaseException) -> bytes:
         return value is None or type(value) in (bool, int, float)
 
     def outline(value: Any) -> Any:
+        if type(value) is str and len(value) <= len(message):  # a longer one is no part of the message
+            value = mask_secrets(value)
         return value if is_kept(value) else Left(type(value).__name__, "the cluster that was backed up")
 
     with suppress(Exception):  # as in `_packed`, an exception may be broken in any way
         whole = {
             name: _picklable(value) for name, value in vars(error).items() if name in ("__notes__", OUTCOMES)
         }
+        if isinstance(notes := whole.get("__notes__"), list):
+            whole["__notes__"] = [mask_secrets(str(note)) for note in notes]
         if isinstance(error, TaskFailed):  # it has the class and the attributes of another; see `own_type`
             error = vars(error).get("_raised", error)
         kind = next(each for each in type(error).__mro__ if is_picklable(each))

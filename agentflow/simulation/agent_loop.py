@@ -10,15 +10,15 @@ from __future__ import annotations
 
 import asyncio
 import contextvars
-import logging
 from collections import deque
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow.errors import Refused
 from agentflow.runtime.virtual import VirtualDriver
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 
 
 class VirtualLoop(asyncio.AbstractEventLoop):

@@ -32,6 +32,7 @@ from agentflow._util.context_variables import setting
 from agentflow._util.patching import FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.task_output.output_buffer import BufferPool, OutputBuffer
 from agentflow.task_output.stream_proxies import proxy_for
 from agentflow.task_output.task_warnings import printed_warning, show_as_is
@@ -134,9 +135,12 @@ class Capture:
         return self.buffer
 
     def write(self, text: str) -> int:
-        """Append text, like a file's `write`."""
+        """Append text, like a file's `write`, and mask the secrets in its URLs."""
         if not isinstance(text, str):
             raise TypeError(f"write() argument must be str, not {type(text).__name__}")
+        given_length = len(text)
+        # Tasks print the errors that they catch. They also print data, so a name such as `token` is not enough.
+        text = mask_urls(text)
         if self.attempt and (buffer := self.buffer or self.buffer_of(self.attempt)) is not None:
             buffer.write(text)
         length = len(text)
@@ -150,7 +154,7 @@ class Capture:
             self._tail_size += len(text)
             while self._tail_size - len(self._tail[0]) >= self.limit // 2:
                 self._tail_size -= len(self._tail.popleft())
-        return length
+        return given_length
 
     def add_warning(self, warning: TaskWarning) -> None:
         """Record that a warning is part of the output."""

@@ -7,6 +7,7 @@ task adds are called in its own process. Levels and warning filters are those th
 sent the task.
 
 In any process, a record that no handler has printed into the attempt's output is added to that output.
+Its secrets are masked there. The program's handlers get the record as it is.
 """
 
 from __future__ import annotations
@@ -23,8 +24,10 @@ from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow._util.masked_logs import mask_record
 from agentflow._util.patching import BORROWED, FOR_TASKS
 from agentflow._util.system.forks import free_in_children, in_children
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.serialization.exceptions import pack_exception, unpack_exception
 from agentflow.serialization.pickling import dumps, is_picklable
 from agentflow.task_output import captured_output
@@ -268,6 +271,8 @@ def _call_handlers(handle_here: Any, logger: logging.Logger, record: logging.Log
     capture, relay = captured_output.current(), _relays.relay
     size = 0 if capture is None else capture.size
     if relay is None or not relay.is_for_program(logger):
+        if capture is not None and not logger.hasHandlers():  # the last resort prints it into the output
+            mask_record(record)
         handle_here(logger, record)
         if relay is not None and relay.writes_rest(logger):
             relay.take(record)
@@ -308,7 +313,7 @@ def _text_of(record: logging.LogRecord) -> str:
         line = _FORMATTER.format(record)
     except Exception as error:  # as in `logging`, a wrong format string must not fail the caller
         line = f"{record.levelname}:{record.name}: cannot be formatted ({type(error).__name__})"
-    return line + "\n"
+    return mask_secrets(line) + "\n"
 
 
 def _remember(text: str) -> None:

@@ -17,6 +17,7 @@ from agentflow._util.templates import fields_in
 from agentflow.core.control.commands import MAX_WARNINGS, TaskWarning
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors.suspect_results import SuspectResults, warn_at
+from agentflow.errors.text_secrets import mask_urls
 
 _log = logging.getLogger("agentflow.executors")
 
@@ -88,7 +89,8 @@ def printed_warning() -> TaskWarning | None:
                 for each in shown.category.__mro__
                 if issubclass(each, Warning)
             )
-            text, file = sendable(str(shown.message)[:MAX_CHARS]), sendable(str(shown.filename))
+            text = sendable(mask_urls(str(shown.message))[:MAX_CHARS])
+            file = sendable(str(shown.filename))
             return TaskWarning(text, classes, file, shown.lineno or 0, module_of(shown.filename))
     return None
 

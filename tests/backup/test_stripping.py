@@ -169,3 +169,11 @@ def test_results_that_release_0_5_stored_in_an_error_are_kept_and_reported():
     reports = []
     data = strip((OLD / "chunk-0.5.value").read_bytes(), lambda: reports.append("kept"))
     assert (outcomes_in(unpack_value(data).error)[0], reports) == (("yes", None), ["kept"])
+
+
+def test_a_key_in_the_url_of_a_message_or_a_note_is_masked():
+    error = OSError(f"404 for url: /chat?key={KEY}")
+    error.add_note(f"after a redirect from /?key={KEY}")
+    made = restored_error(error)
+    assert (type(made), made.args) == (OSError, ("404 for url: /chat?key=***",))
+    assert made.__notes__ == ["after a redirect from /?key=***"]

@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import pytest
 
-from agentflow._util.url_secrets import hide_secrets
 from agentflow.errors import AgentflowError, InvalidConfig
+from agentflow.errors.url_secrets import hide_secrets
 from agentflow.locks import DistributedLock, LockTable
 from agentflow.observe.status.arguments import value_text
 

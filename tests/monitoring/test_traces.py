@@ -212,3 +212,13 @@ def test_the_environment_overrides_the_names_that_a_node_gives_itself(
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", attributes)
     found = node_resource("w1").attributes
     assert (found["service.name"], found["service.instance.id"]) == expected
+
+
+def test_a_key_in_the_url_of_an_error_is_masked_in_its_span(cluster, spans):
+    def fetch(key):
+        raise OSError(f"404 for url: /oslo?api_key={key}")
+
+    cluster.submit(fetch, "made-up-key").wait()
+    exported = "".join(span.to_json() for span in spans("task fetch"))
+    assert exported.count("/oslo?api_key=***") == 3, "the status, the message and the stack trace"
+    assert "made-up-key" not in exported

@@ -37,6 +37,11 @@ def get(path):
     requests.get(os.environ["SERVICE_URL"] + path, headers={"Authorization": os.environ["SERVICE_KEY"]}).raise_for_status()
     return path
 
+def get_with_key_in_url(path):
+    import logging
+    logging.getLogger("urllib3").setLevel("DEBUG")
+    return get(f"{path}?api_key={os.environ['SERVICE_KEY']}")
+
 def wrap():
     try:
         get("/never")
@@ -48,12 +53,15 @@ runs = [cluster.submit(ask, "/later", retries=1), cluster.submit(ask, "/never"),
 runs.append(cluster.map(get, ["/now", "/never"], return_exceptions=True))
 runs.append(cluster.submit(lambda found: (found, found[1].response.status_code), runs[3]))
 runs.append(cluster.apply(get, af.grid(path=["/now", "/never"]), chunksize=2))
+runs.append(cluster.submit(get_with_key_in_url, "/never", retries=1))
 for run in runs:
     run.wait()
 display(runs[0].frames.attempts(), runs[1], runs[1].explain())
 display(runs[3].result(), runs[5].table(), cluster, runs[2].watch())
+display(runs[6], runs[6].explain(), runs[6].frames.attempts())
 """,
     "runs[2].result()",
+    "runs[6].result()",
     "cluster.close()",
 ]
 
@@ -97,7 +105,8 @@ def command(*words):
 
 def save_notebook():
     notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, CELLS)))
-    notebook.cells[1].metadata.tags = ["raises-exception"]
+    for cell in notebook.cells[1:3]:
+        cell.metadata.tags = ["raises-exception"]
     nbclient.NotebookClient(notebook, timeout=200, kernel_name="python3").execute()
     nbformat.write(notebook, "saved.ipynb")
 
@@ -142,6 +151,9 @@ def test_a_key_stays_in_the_home_and_restored_errors_are_caught_by_their_classes
     assert {each.parts[:2] for each in files_with(KEY)} == {("etl", "values"), ("etl", "variables")}
     readable = {"etl.backup", "saved.ipynb", "page.json", "run-2.html", "export"}
     assert readable <= {each.parts[0] for each in files_with("RateLimitError")}
+    assert {"saved.ipynb", "page.json", "logs.txt", "export"} <= {
+        each.parts[0] for each in files_with("api_key=***")
+    }
 
     with af.Cluster(home="restored") as cluster:
         retried, refused, wrapped, mapped, reader, chunked = (cluster.attach(f"run-{n}") for n in range(1, 7))

@@ -34,6 +34,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.unchanged import has_other_code
@@ -115,6 +116,7 @@ def freed_error(run: RunProgress, at: int, cause: Exception | None) -> ObjectLos
     name, why = run.ids[at], ""
     if cause is not None:
         why = f", and {cause}" if isinstance(cause, Refused) else f", and computing it here raised {cause!r}"
+        why = mask_secrets(why)
     advice = "submit(keep=...) keeps it"
     if not run.backend.closed:
         advice += f", and run.retry(tasks=[{name!r}]) computes it again, with everything derived from it"

@@ -10,12 +10,12 @@ import re
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
-from agentflow._util.url_secrets import hide_secrets
 from agentflow.cluster.run_check.changes import Change
 from agentflow.cluster.run_check.comparison import Absent, Mismatch, Step
 from agentflow.cluster.run_check.outcomes import Raised
 from agentflow.cluster.run_check.survey import GroupKey, Source, Survey, Target
 from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.errors.url_secrets import hide_secrets
 from agentflow.execution.submission.definitions import superseded
 from agentflow.observe.status.arguments import is_secret, value_text
 from agentflow.observe.status.descriptions import Descriptions

@@ -17,6 +17,7 @@ from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in
 from agentflow.core.task_ids import ParsedId, item_id, joiner_id
 from agentflow.errors import AgentflowError, TaskCancelled, TaskFailed, TaskSkipped, UpstreamFailed
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.execution.submission.batches import failed_item
 from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised, error_from_report
@@ -195,7 +196,7 @@ class TaskErrors:
         (label,) = rows.index[number : number + 1].tolist()  # which converts NumPy's scalars
         layout = self._run.flow.row_layout
         is_group = layout is not None and layout.labels is not None
-        return f"{'group' if is_group else 'row'} {short_repr(label, 200)}"
+        return f"{'group' if is_group else 'row'} {mask_urls(short_repr(label, 200))}"
 
 
 def _in_place_of(earlier: TaskFailed, error: TaskFailed | UpstreamFailed) -> TaskFailed:

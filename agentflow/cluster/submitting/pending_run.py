@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import contextvars
 import functools
-import logging
 import weakref
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any
 
+from agentflow._util.masked_logs import masked_logger
 from agentflow.cluster.runs.run import Run
 from agentflow.locks.thread_events import finished, in_thread
 
-_log = logging.getLogger("agentflow")
+_log = masked_logger("agentflow")
 
 
 class PendingRun:

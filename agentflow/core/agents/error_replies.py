@@ -10,6 +10,7 @@ from typing import Any
 
 from agentflow import errors
 from agentflow.core.agents.messages import AgentMessage, MessageType
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.ids import NodeId
 
 
@@ -94,6 +95,5 @@ def reply_or_error(reply: AgentMessage) -> AgentMessage | errors.AgentflowError:
         return refusal(kind, agent, request, content.get("detail"))
     report = content.get("detail") if kind == "failed" else reply.content
     words = report.get("error") if isinstance(report, dict) and "error" in report else report
-    return errors.RemoteError(
-        f"the handler of {agent} failed on {request}: {words}", report=report, agent=agent, request=request
-    )
+    message = f"the handler of {agent} failed on {request}: {mask_secrets(str(words))}"
+    return errors.RemoteError(message, report=report, agent=agent, request=request)

@@ -14,6 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.suggestions import suggestion_table
 from agentflow.core.custom_nodes.context import Context
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.errors.user_code import is_library, is_ours, our_path
 
 ErrorReport: TypeAlias = dict[str, str]
@@ -74,7 +75,8 @@ def report_error(
         own = [each for each in frames if each.filename.startswith(_LABS) or not is_library(each.filename)]
         last = (own or frames)[-1]
         report["line"] = f"{last.name}, line {last.lineno}: {last.line}"
-    return report
+    # Only URLs: in an algorithm, a name such as `token` is no sign of a secret.
+    return {name: mask_urls(text) for name, text in report.items()}
 
 
 def attach_report(error: BaseException, call: Callable[..., Any] | None = None, signature: str = "") -> None:
@@ -89,7 +91,7 @@ def has_report(error: BaseException) -> bool:
 
 def describe_error(error: BaseException) -> str:
     """Return an exception's type and message, and the line that raised it if that was in another process."""
-    summary = mid_sentence(f"{type(error).__name__}: {error}".removesuffix(": "))
+    summary = mid_sentence(mask_urls(f"{type(error).__name__}: {error}").removesuffix(": "))
     line = vars(error).get("_node_report", {}).get("line")
     return f"{summary}, in {line}" if line else summary
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import copy
 import time
+import traceback
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -23,6 +24,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import NotYet, TaskSkipped
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.ids import NodeId
 
 _Run = TypeVar("_Run")
@@ -56,10 +58,13 @@ def end(span: Span, error: BaseException | None = None, at_ns: int | None = None
     `NotYet` and `TaskSkipped` are recorded as events, not failures.
     """
     if isinstance(error, NotYet | TaskSkipped):
-        span.add_event(type(error).__name__, {"message": str(error)}, at_ns)
+        span.add_event(type(error).__name__, {"message": mask_secrets(str(error))}, at_ns)
     elif error is not None:
-        span.record_exception(error, timestamp=at_ns)
-        span.set_status(Status(StatusCode.ERROR, f"{type(error).__name__}: {error}"))
+        message = mask_secrets(str(error))
+        stacktrace = mask_secrets("".join(traceback.format_exception(error)))
+        masked = {"exception.message": message, "exception.stacktrace": stacktrace}
+        span.record_exception(error, masked, timestamp=at_ns)
+        span.set_status(Status(StatusCode.ERROR, f"{type(error).__name__}: {message}"))
     span.end(at_ns)
 
 

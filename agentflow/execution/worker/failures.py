@@ -21,6 +21,7 @@ from agentflow.core.control.commands import ErrorReport
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import AgentflowError
 from agentflow.errors.http_replies import reply_of
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.errors.tracebacks import (
     Place,
     Scope,
@@ -78,13 +79,16 @@ def error_from_report(report: ErrorReport) -> AgentflowError | None:
 
 
 def shorten(text: str, limit: int = MAX_ERROR_CHARS) -> str:
-    r"""Remove the middle of a long text and say how much was removed. A traceback is most informative at its ends.
+    r"""Mask the secrets in an error's text. If it is long, remove its middle and say how much was removed.
+
+    A traceback is most informative at its ends.
 
     Examples
     --------
     >>> shorten("abcdefgh", limit=4)
     'ab\n... 4 characters left out ...\ngh'
     """
+    text = mask_secrets(text)  # first, since the cut may separate a secret from its name
     if len(text) <= limit:
         return text
     half = limit // 2

@@ -13,8 +13,8 @@ from importlib.util import find_spec
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from agentflow._util.url_secrets import PASSWORD_OPTION, hide_secrets
 from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.errors.url_secrets import PASSWORD_OPTION, hide_secrets
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL

@@ -18,7 +18,6 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import shorten
-from agentflow._util.url_secrets import SECRET_NAME, hide_secrets
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
@@ -28,6 +27,7 @@ from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.core.task_ids import ParsedId, expander_id, item_id
+from agentflow.errors.url_secrets import MASK, SECRET_NAME, hide_secrets
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.joblib_calls import JoblibTask
@@ -46,7 +46,6 @@ ROW_CELLS: Final = 100
 
 ARGUMENTS: Final = 20
 LONGEST_URL: Final = 2000
-MASK: Final = "***"
 
 _NAME_IN_TEXT: Final = SECRET_NAME.pattern.replace("$", r"\b")
 _GROUP: Final = r"\([^)]*\)?|\[[^]]*]?|\{[^}]*}?"

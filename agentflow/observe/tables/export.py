@@ -7,7 +7,7 @@ cannot be converted raises an error that names its row; it never silently become
 
 Some information is lost: arbitrary objects become text, NUL and surrogate characters are escaped (`\x00`),
 CSV and XLSX return an empty string as a missing value, and XLSX cells are truncated to 32,767 characters. See
-`cell_text` for other escaping.
+`cell_text` for other escaping. The secrets in the URLs of a trace's payloads are masked.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, Final, TextIO
 from agentflow._util.rows import ANY, COUNT, FLAG, INSTANT, NUMBER, SECONDS, TEXT, Column, Schema
 from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig, MissingExtra
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.observe.tables import schemas
 from agentflow.observe.tables.cell_text import fitting, guarded, is_formula, printable, unescaped, unguarded
@@ -193,6 +194,9 @@ def flat(frame: pd.DataFrame, schema: Schema) -> pd.DataFrame:
         for name in frame.columns
         if kinds.get(name, ANY) == ANY or (kinds[name] == TEXT and not _categorical(schema, name))
     }
+    # A trace has whole messages and log entries, and those that release 0.9 stored have unmasked errors.
+    if "payload" in changed:
+        changed["payload"] = changed["payload"].map(mask_urls, na_action="ignore").astype("string")
     return frame.assign(**changed)
 
 

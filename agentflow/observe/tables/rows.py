@@ -36,6 +36,7 @@ from agentflow.core.nodes.master import Master
 from agentflow.core.raft.confchange import ChangeKind, ConfigChange, decode_change
 from agentflow.core.raft.messages import Entry, EntryKind, Stored
 from agentflow.core.record import Record
+from agentflow.errors.text_secrets import mask_urls
 from agentflow.ids import AttemptId, NodeId, RunId, TaskId, in_order
 from agentflow.observe.tables import schemas
 from agentflow.task_output.live_output import LiveOutput
@@ -166,10 +167,11 @@ def final_output(row: AttemptRow, telemetry: Telemetry) -> tuple[str, LiveOutput
 
     The masters have no output of an attempt that was killed, so that is taken from its worker.
     """
+    stdout = row.stdout and mask_urls(row.stdout)  # release 0.9 stored it unmasked
     if row.state is AttemptState.COMPLETED:
-        return row.stdout, None
+        return stdout, None
     live = telemetry.output(row.worker, row.attempt)
-    return row.stdout or ("" if live is None else live.text), live
+    return stdout or ("" if live is None else live.text), live
 
 
 def _progress(live: LiveOutput | None) -> float | None:

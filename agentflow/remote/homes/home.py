@@ -21,8 +21,8 @@ import msgspec
 
 from agentflow._util.system.git_ignore import GITIGNORE, HEX_DIGIT, ignore_in_git
 from agentflow._util.system.portable_files import locked, make_folder, retry_in_use
-from agentflow._util.url_secrets import hide_secrets
 from agentflow.errors import InvalidConfig, Refused
+from agentflow.errors.url_secrets import hide_secrets
 from agentflow.ids import NodeId, in_order
 from agentflow.remote.homes import node_lock
 

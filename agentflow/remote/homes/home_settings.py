@@ -15,7 +15,6 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util import validate
-from agentflow._util.url_secrets import hide_secrets
 from agentflow.backends.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.backends.masters import master_names
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
@@ -23,6 +22,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.raft.config import non_default_settings
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
+from agentflow.errors.url_secrets import hide_secrets
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.remote.defaults import HEALTH, raft_config
 from agentflow.remote.homes.home import FORMAT, HomeSettings, WorkerSettings, new_cluster_id

@@ -17,8 +17,9 @@ import msgspec
 
 from agentflow._util.text import plural, shorten, visible
 from agentflow.core.nodes.messages import sendable
+from agentflow.errors.url_secrets import MASK
 from agentflow.introspection.lookup import is_a
-from agentflow.observe.status.arguments import ITEMS, MASK, Argument, is_secret, named_text
+from agentflow.observe.status.arguments import ITEMS, Argument, is_secret, named_text
 from agentflow.observe.status.disclosure import TABLE_ROWS, Disclosure
 
 ROWS: Final = TABLE_ROWS

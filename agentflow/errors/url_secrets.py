@@ -6,8 +6,10 @@ Law: text that may be a part of a password is hidden, even if the driver reads i
 from __future__ import annotations
 
 import re
-from itertools import groupby
+from collections.abc import Iterator
 from typing import Final
+
+MASK: Final = "***"
 
 SECRET_NAME: Final = re.compile(
     r"passw|secret|token$|(api|access|private)[-_]?key|credential|authorization|auth(?![a-z])|pwd|passphrase|cookies?$"
@@ -16,15 +18,19 @@ SECRET_NAME: Final = re.compile(
 )
 """Matches the name of an option or a parameter whose value is probably a secret."""
 
-PASSWORD_OPTION: Final = re.compile(r"[?&;,\s]\w*(passw|secret|pwd)\w*=", re.IGNORECASE)
-"""Matches the start of an option that holds a password."""
+PASSWORD_OPTION: Final = re.compile(r"[?&;,\s](?=\w*=)\w*(passw|secret|pwd)\w*=", re.IGNORECASE)
+"""Matches the start of an option that holds a password. The lookahead keeps the search linear."""
 
-_DATABASE: Final = re.compile(r"(postgres|mysql|mariadb|sqlite)[\w+]*:(?=[/?])", re.IGNORECASE)
+_MAX_DATABASES: Final = 8
+"""Each database's URL in a text is read to the end of that text, so everything after this many is hidden."""
+
+_DATABASE: Final = re.compile(r"(postgres|mysql|mariadb|sqlite)[\w+]{0,40}:(?=[/?])", re.IGNORECASE)
 _PASSWORD: Final = re.compile(r"://?[^/:@\s]*:([^/\s]*)@")  # a `Path` has dropped one slash
 # The longest text that may be the password. SQLAlchemy accepts '@' in the user's name, and '/' in the password.
 _DATABASE_PASSWORD: Final = re.compile(r"//?(?P<user>[^/:]*|[^/:?][^:?]*):(?P<password>.*)@", re.DOTALL)
 _OPTION: Final = re.compile(r"[?&]([^?&=]*)=([^&]*(?:&[^&=]*(?=&|$))*)")
-_SECRET_OPTION: Final = re.compile(r"key|app_?id|sig|.*signature", re.IGNORECASE)
+_OPTION_NAME: Final = re.compile(r"[?&]([^?&=]*)=")
+_SECRET_OPTION: Final = re.compile(r"(amp;)?(key|app_?id|sig|.*signature)", re.IGNORECASE)
 _HARMLESS_OPTION: Final = re.compile(
     r"""(host|hostaddr|port|user|dbname|database|db|service|unix_socket|passfile|read_default_(file|group)
     |\w*timeout|keepalives\w*|target_session_attrs|load_balance_hosts|channel_binding|gssencmode
@@ -52,23 +58,49 @@ def hide_secrets(text: str) -> str:
     >>> hide_secrets("https://shop.example/orders?page=2&api_key=lily")
     'https://shop.example/orders?page=2&api_key=***'
     """
-    # Positions rather than substitutions, because the matches overlap if a delimiter was not escaped.
-    hidden = {at for found in _PASSWORD.finditer(text) for at in range(*found.span(1))}
+    # Spans rather than substitutions, because the matches overlap if a delimiter was not escaped.
+    parts = []
+    done = 0
+    for start, end in sorted(_secret_spans(text)):
+        if done < start < end:
+            parts += [text[done:start], MASK]
+        if start < end:
+            done = max(done, end)
+    return "".join([*parts, text[done:]])
+
+
+def may_have_secrets(text: str) -> bool:
+    """Return False if `hide_secrets` would change no part of a text. This is much faster, and every print calls it."""
+    if "@" in text:
+        return True
+    if "=" not in text or not (names := _OPTION_NAME.findall(text)):
+        return False
+    return any(map(_is_secret_option, set(names))) or _DATABASE.search(text) is not None
+
+
+def _secret_spans(text: str) -> Iterator[tuple[int, int]]:
+    """Yield the start and the end of each part to hide. They may be empty, and may overlap."""
+    yield from (found.span(1) for found in _PASSWORD.finditer(text))
     schemes = list(_DATABASE.finditer(text))
-    for scheme in schemes:
+    for count, scheme in enumerate(schemes):
         if login := _DATABASE_PASSWORD.match(text, scheme.end()):
-            hidden.update(range(*login.span("password")))
-        if (start := _ambiguous_password_at(text, scheme.end())) is not None:
-            hidden.update(range(start, len(text)))
+            yield login.span("password")
+        start = _ambiguous_password_at(text, scheme.end()) if count < _MAX_DATABASES else scheme.end()
+        if start is not None:
+            yield start, len(text)
             break
     for option in _OPTION.finditer(text):
         is_unknown = bool(schemes) and not _HARMLESS_OPTION.fullmatch(option[0][1:])
-        if is_unknown or SECRET_NAME.search(option[1]) or _SECRET_OPTION.fullmatch(option[1]):
-            hidden.update(range(*option.span(2)))
-    if not hidden:
-        return text
-    parts = groupby(range(len(text)), hidden.__contains__)
-    return "".join("***" if is_hidden else "".join(text[at] for at in part) for is_hidden, part in parts)
+        if is_unknown or _is_secret_option(option[1]):
+            yield option.span(2)
+        # The value may be another URL, as in a request to a proxy.
+        for nested in _OPTION_NAME.finditer(text, *option.span(2)):
+            if _is_secret_option(nested[1]):
+                yield nested.end(), option.end()
+
+
+def _is_secret_option(name: str) -> bool:
+    return bool(SECRET_NAME.search(name) or _SECRET_OPTION.fullmatch(name))
 
 
 def has_ambiguous_password(url: str) -> bool:
