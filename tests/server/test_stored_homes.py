@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 import agentflow as af
+from agentflow.cli.prune import run_prune
 from agentflow.execution.submission.shared_values import shared_values
 
 TESTDATA = Path(__file__).with_name("testdata")
@@ -63,6 +64,14 @@ def test_the_runs_of_an_earlier_release_are_read_and_retried(home_with_runs, tmp
                 assert cluster.attach("run-3").retry().result(timeout=60) == 3 * 5
         finally:
             cluster.shutdown()
+
+
+@pytest.mark.slow
+def test_pruning_counts_the_exceptions_that_an_earlier_release_stored(home_with_runs, capsys):
+    for path in home_with_runs.glob("values/error-*"):
+        path.write_bytes(bytes(1_000_000))
+    run_prune(str(home_with_runs), None, older_than=None, keep_bytes="1.5MB", keep_runs=None, is_dry=False)
+    assert "deleted 2 runs; 1 within the limits" in capsys.readouterr().out
 
 
 @pytest.mark.slow

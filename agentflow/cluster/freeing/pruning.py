@@ -14,6 +14,7 @@ from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.retention import KEPT_RUNS, delete_stored, exclusive_attempts, records_size
 from agentflow.core.control.commands import ForgetRun, KeyGet
 from agentflow.core.control.runs import RunState
+from agentflow.errors import ObjectLost
 from agentflow.ids import CLIENT, RunId
 from agentflow.objects.shared_files import SharedFiles
 from agentflow.remote.backend import RemoteBackend
@@ -50,10 +51,10 @@ class Pruner:
         return [run for run in runs if _program_of(run) not in others and run.id not in attached]
 
     def count_within(self, runs: Sequence[RunState], max_bytes: float) -> int:
-        """Return how many of the first runs fit into `max_bytes` with their values, arguments and records."""
+        """Return how many of the first runs fit into `max_bytes` with their values, errors, arguments and records."""
         objects, total = self._backend.calls.objects, 0
         for count, run in enumerate(runs):
-            total += run.held + records_size(run)
+            total += run.held + self._errors_size(run) + records_size(run)
             if isinstance(objects, SharedFiles):  # a bucket would take a request for each run
                 with (
                     contextlib.suppress(FileNotFoundError),  # its program has freed them
@@ -63,6 +64,19 @@ class Pruner:
             if total > max_bytes:
                 return count
         return len(runs)
+
+    def _errors_size(self, run: RunState) -> int:
+        """Return the bytes of a run's exceptions, including those of the attempts that were retried."""
+        objects, total = self._backend.calls.objects, 0
+        for row in run.rows:
+            if row.error is None:
+                continue
+            total += row.bytes
+            # Releases up to 0.9 reported no size. A bucket would take a request for each exception.
+            if not row.bytes and isinstance(objects, SharedFiles):
+                with contextlib.suppress(ObjectLost):  # it was freed, or never stored, as after a timeout
+                    total += objects.size(("error", row.attempt))
+        return total
 
     def enforce(self, max_bytes: int, max_runs: int, is_held: Callable[[RunId], bool]) -> None:
         """Apply a home's `keep_bytes`, and this program's `keep_runs`. Runs that it holds count, but stay."""

@@ -2,7 +2,7 @@
 
 An unfinished run is never freed. A finished run keeps its values while a program holds its `Run`, or while another run
 that reuses them is unfinished. The remaining runs share one budget, `keep_bytes`. The records of their tasks take up to
-half of it, and their values and arguments take the rest. The oldest go first. A run can lose its values and keep its
+half of it, and their values, exceptions and arguments take the rest. The oldest go first. A run can lose its values and keep its
 records; when it loses its records, the masters forget it.
 
 The garbage collector can drop a `Run` on any thread, even while that thread holds a lock. So the weak

@@ -53,7 +53,7 @@ from agentflow.execution.submission.compile import CallTable, compile_growth, is
 from agentflow.execution.submission.joint_calls import is_of_whole_call
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
-from agentflow.execution.worker.failures import LatestFailure, report_of, shorten, without_frames
+from agentflow.execution.worker.failures import LatestFailure, error_bytes, report_of, shorten, without_frames
 from agentflow.execution.worker.joint_results import as_small, outcomes_of_rows
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
@@ -190,26 +190,34 @@ class Completer:
         report = report_of(error, retry=self._worth_retrying(order, error))
         if order.rows and is_of_whole_call(error):
             report = msgspec.structs.replace(report, is_of_whole_call=True)
+        size = 0
         if keep and not isinstance(error, StoreUnavailable):
             with contextlib.suppress(StorageFailed):  # the report still has the type, message and traceback
-                if self._is_store_shared:  # its readers are other processes, which cannot get the variables
-                    raised = without_frames(error)
-                else:
-                    raised = self._latest_failure.record(order, error)
-                # Stored without a copy, since readers only raise it.
-                for row in rows_in([order]):
-                    self._objects.put(("error", row.attempt), StoredValue(raised))
+                size = self._store_error(order, error)
         return Completion(
             order.attempt,
             Settlement.FAILED,
             outcome.started,
             outcome.finished,
             outcome.cpu_s,
+            bytes=size,
             error=report,
             stdout=stdout,
             peak_bytes=outcome.peak_bytes,
             warnings=outcome.warnings,
         )
+
+    def _store_error(self, order: Order, error: BaseException) -> int:
+        """Store an exception for each row of a call, and return the bytes that one row takes."""
+        rows = rows_in([order])
+        if self._is_store_shared:  # its readers are other processes, which cannot get the variables
+            raised = without_frames(error)
+            size = None  # each row gets a file, which the store measures
+        else:
+            raised = self._latest_failure.record(order, error)
+            size = error_bytes(error) // len(rows)
+        # Stored without a copy, since readers only raise it.
+        return max(self._objects.put(("error", row.attempt), StoredValue(raised), size) for row in rows)
 
     def _worth_retrying(self, order: Order, error: BaseException) -> bool:
         if isinstance(error, StoreUnavailable):

@@ -9,6 +9,7 @@ synthetic traceback, and only the `LatestFailure` keeps its variables, for a deb
 
 from __future__ import annotations
 
+import gc
 import threading
 import weakref
 from traceback import walk_tb
@@ -32,6 +33,7 @@ from agentflow.errors.tracebacks import (
     traceback_with,
     users,
 )
+from agentflow.objects.sizes import measure
 from agentflow.serialization.exceptions import chain_of, message_of, pack_exception, unpack_exception
 
 MAX_ERROR_CHARS: Final = 20_000
@@ -41,6 +43,9 @@ _MAX_REPORT_CHARS: Final = 2 * MAX_ERROR_CHARS
 
 FRAME_CHARS: Final = 1000
 """Ample for one frame of a formatted traceback."""
+
+_NO_DATA: Final = (TracebackType, BaseException, type)
+"""What an exception refers to besides its data."""
 
 
 def report_of(error: BaseException, *, retry: bool = True) -> ErrorReport:
@@ -65,6 +70,19 @@ def report_chars(error: BaseException) -> int:
         chars += 2 * len(message_of(cause))  # the traceback repeats the message
         chars += FRAME_CHARS * (frame_count + 1)  # one more for the heading and the type
     return min(chars, _MAX_REPORT_CHARS)
+
+
+def error_bytes(error: BaseException) -> int:
+    """Estimate the memory that an exception and its chain hold, apart from their frames.
+
+    An error that wraps another often holds the same document, which counts once.
+    """
+    parts: dict[int, Any] = {}
+    # Besides `args` and `__dict__`, this finds the members of built-in classes, such as a `UnicodeDecodeError`'s bytes.
+    for field in gc.get_referents(*chain_of(error)):
+        held = gc.get_referents(field) if type(field) in (tuple, dict) else [field]
+        parts.update((id(part), part) for part in held)
+    return sum(measure(part).bytes for part in parts.values() if not isinstance(part, _NO_DATA))
 
 
 def error_from_report(report: ErrorReport) -> AgentflowError | None:

@@ -244,7 +244,7 @@ def attempt_rows(source: Source, only: RunId | None) -> Iterator[tuple[Any, ...]
                 row.started,
                 row.finished,
                 row.assigned,
-                row.bytes,
+                row.result_bytes,
                 run.id,
                 row.attempt,
                 run.function_name(row.task, row.attempt) or None,

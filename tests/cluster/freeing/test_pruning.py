@@ -2,6 +2,7 @@
 
 import contextlib
 import gzip
+import json
 import os
 import sys
 
@@ -55,6 +56,21 @@ def test_keep_bytes_holds_for_earlier_and_later_programs(home, call):
     assert contents(home) == (runs, 3)
     runs += [night(home, call, keep_bytes=2_500_000), night(home, call)]
     assert contents(home) == (runs[-2:], 2)
+
+
+def parse_at_second_try():
+    return json.loads("1" if af.current_task().number > 1 else '"' + "x" * MB)
+
+
+def test_the_exceptions_of_retried_attempts_count(home):
+    with af.Cluster(home=home) as cluster:
+        runs = [
+            cluster.submit(parse_at_second_try, retries=1, retry_on=ValueError).wait(SOON).id
+            for _ in range(3)
+        ]
+    assert contents(home) == (runs, 3)
+    prune(home, keep_bytes="2.5MB")
+    assert contents(home) == (runs[1:], 2)
 
 
 def test_held_runs_and_those_of_open_programs_and_the_latest_stay(home):

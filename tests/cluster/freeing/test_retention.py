@@ -1,6 +1,7 @@
 """What stays of runs that nobody holds: in memory, and in the tables."""
 
 import gc
+import json
 import threading
 import weakref
 from contextlib import closing
@@ -11,6 +12,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow._util.system import garbage
+from agentflow.cluster.api import backend_of
 from agentflow.cluster.freeing import retention
 from agentflow.runtime import trace
 
@@ -45,6 +47,62 @@ def test_values_of_runs_that_nobody_holds_go_and_the_newest_stay(small):
     assert kept_mb(small) <= 4
     assert held.result()[0] == 1, "what is held stays"
     assert small.attach("run-11").result()[0] == 9, "and so does what was there last"
+
+
+def raise_with_document():
+    json.loads('"' + "x" * MB)
+
+
+def raise_with_bytes():
+    (b"\xff" * MB).decode()
+
+
+def raise_with_argument():
+    raise LookupError("no such row", numbers(0))
+
+
+def raise_from_same_document():
+    try:
+        raise_with_document()
+    except json.JSONDecodeError as error:
+        raise json.JSONDecodeError(error.msg, error.doc, error.pos) from error
+
+
+def raise_from_cause():
+    try:
+        raise_with_bytes()
+    except ValueError as error:
+        raise OSError("unreadable") from error
+
+
+@pytest.mark.parametrize(
+    "fail",
+    [raise_with_document, raise_with_bytes, raise_with_argument, raise_from_same_document, raise_from_cause],
+)
+@pytest.mark.parametrize("has_folder", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_exceptions_count_towards_keep_bytes(fail, has_folder, tmp_path):
+    objects = str(tmp_path) if has_folder else None
+    with af.Cluster(masters=1, workers=1, keep_bytes=5 * MB, objects=objects) as cluster:
+        for _ in range(4):
+            assert cluster.submit(fail, retries=1, retry_on=Exception).exception(SOON)
+        store = backend_of(cluster).calls.objects
+        attempts = cluster.frames.attempts()
+        assert set(attempts.result_bytes) == {0}
+
+        def has_only_last_two_runs():
+            gc.collect()
+            return [("error", attempt) in store for attempt in attempts.attempt] == [False] * 4 + [True] * 4
+
+        until(has_only_last_two_runs)
+        with pytest.raises(af.TaskFailed, match=f"in {fail.__name__}"):
+            cluster.attach("run-1").result()
+
+
+def test_the_rows_of_a_batch_share_the_size_of_their_exception(small):
+    small.map(lambda _: raise_with_document(), range(8), batch_size=8).wait(SOON)
+    backend = backend_of(small)
+    sizes = backend.read(lambda: [row.bytes for row in backend.plane().runs["run-1"].rows])
+    assert round(sum(sizes[:8]) / MB) == 1
 
 
 def test_a_run_whose_values_went_is_found_with_its_state_and_computed_again(small):

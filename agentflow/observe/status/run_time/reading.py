@@ -47,7 +47,7 @@ def setting_of(backend: BackendView, run_id: RunId, placements: Placements | Non
         absent_slots={each.id: each.slots for each in workers if _was_absent(each, end)},
         group=(next(iter(groups)) if len(groups) == 1 else None) or "default",
         is_dedicated=len(groups) == 1 and any(each.is_dedicated for each in workers),
-        result_bytes=sum(row.bytes for row in run.rows),
+        result_bytes=sum(row.result_bytes for row in run.rows),
         limit=telemetry.held().get(run_id, ""),
         losses=telemetry.losses(run_id),
         is_closed=backend.closed and backend.deployment.holds_nodes,
