@@ -258,6 +258,10 @@ class ValueGroup:
         self._copying.own(value)
         self._copying.add_hint(value, no_copy)
 
+    def copies(self) -> Iterable[Any]:
+        """Return all objects that it has made."""
+        return self._copying.memo.values()
+
     def pop_one_shots(self) -> list[Any]:
         """Return the one-shot iterators that were found since the last call."""
         one_shots, self._copying.one_shots = self._copying.one_shots or [], []

@@ -142,4 +142,26 @@ def used_global(w):
     )
 
 
-COPY_SCENES = (nan_identity, returned_constant, client_object, one_object_per_call, used_global)
+def shared_generator(w):
+    """Calls that have a generator in common draw different numbers, also in a second run."""
+    name, model, calls = w.name("trial"), w.name("MODEL"), w.pick(2, 3, 40)
+    generator = w.pick("random.Random", "numpy.random.default_rng", "numpy.random.RandomState")
+    yield f"import numpy, random\n{model} = {{'parts': [{generator}()]}}"
+    is_argument = w.chance(0.6)
+    parameter = f", {model}" if is_argument else ""
+    yield f"def {name}(x{parameter}):\n    return {model}['parts'][0].random()"
+    options = listed(
+        f"{model}={model}" * is_argument, "cache=False", w.executor_option(), w.maybe("chunksize=2")
+    )
+    draws = f"cluster.map({listed(name, f'range({calls})', options)}).result()"
+    yield f"show(lambda: len({{*{draws}, *{draws}}}) >= {2 * calls})"
+
+
+COPY_SCENES = (
+    nan_identity,
+    returned_constant,
+    client_object,
+    one_object_per_call,
+    used_global,
+    shared_generator,
+)

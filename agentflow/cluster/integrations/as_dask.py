@@ -18,6 +18,8 @@ from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.engines.dask_tasks import DaskData
+from agentflow.execution.task_context.call_streams import PLAIN_COPIES
+from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import TaskId
 from agentflow.observe.waiting import Watcher
 
@@ -133,7 +135,8 @@ class DaskScheduler:
         As in Dask, the first failure or an interrupt ends the computation.
         """
         with cancelled_if_interrupted(self._runs) as key:
-            run = self._runs.submit(flow, key, keep=tasks, is_reusable=False)
+            settings = CallerSettings.capture()._replace(shared_draws=PLAIN_COPIES)
+            run = self._runs.submit(flow, key, keep=tasks, settings=settings, is_reusable=False)
             progress = progress_of(run)
         try:
             wait_for(

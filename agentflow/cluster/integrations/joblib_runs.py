@@ -34,6 +34,7 @@ from agentflow.execution.submission.joblib_calls import (
     unwrap,
     with_maps_by_name,
 )
+from agentflow.execution.task_context.call_streams import PLAIN_COPIES
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.sizes import size_bytes
 from agentflow.observe.waiting import JobCounts
@@ -142,7 +143,7 @@ class ParallelCall:
         self._runs, self._backend = runs, runs.backend
         self._source = source
         self._plan = plan
-        self._caller = CallerSettings.capture()
+        self._caller = CallerSettings.capture()._replace(shared_draws=PLAIN_COPIES)
         self._repeats = Repeats()
         self._feeder: Feeder[_Task] = Feeder(runs, "joblib", plan.jobs, self._counts)
         self._condition, self._window = self._feeder.changed, self._feeder.window

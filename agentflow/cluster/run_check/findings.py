@@ -127,9 +127,9 @@ _SOURCE_ADVICE: Final = {
 }
 _ADVICE: Final = {
     Cause.SHARED_ARGUMENT: (
-        "The calls change an argument that they share, such as a set, a counter or a random generator. In a loop each "
-        "call sees the earlier changes, but in a run each has its own copy. Pass each call its own seed or number, or "
-        "combine the results afterwards."
+        "The calls change an argument that they share, such as a set or a counter. In a loop each call sees the earlier "
+        "changes, but in a run each has its own copy. Pass each call its own number, or combine the results afterwards. "
+        "The copies of a random generator draw independent numbers, which are not those of a loop."
     ),
     Cause.BATCH: (
         "The answer depends on the other items of its batch: here it is the same each time in one list, and differs in "

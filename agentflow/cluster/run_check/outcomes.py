@@ -35,6 +35,7 @@ from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
 from agentflow.execution.submission.arguments import shared_part, unwrapped
 from agentflow.execution.submission.batches import outcomes_in
 from agentflow.execution.submission.compile import CallTable, split_workflow
+from agentflow.execution.task_context.call_streams import from_item
 from agentflow.execution.task_context.task_seeds import TaskSeeds
 from agentflow.execution.worker.async_objects import uses_async_objects
 from agentflow.execution.worker.attempt import Attempt, BatchContext
@@ -186,7 +187,7 @@ class Outcomes:
         if seed is not None and isinstance(seed.place, int):
             own_seed = seed._replace(place=seed.place + target.item)
             settings = settings._replace(seeds=TaskSeeds({whole.order.call: own_seed}))
-        call = functools.partial(fn, items, **keywords)
+        call = functools.partial(from_item(fn, target.item), items, **keywords)
         return msgspec.structs.replace(whole, call=call, settings=settings)
 
     def _whole_attempt(self, task: int) -> Attempt:

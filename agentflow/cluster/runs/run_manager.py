@@ -35,6 +35,7 @@ from agentflow.cluster.runs.failing_jobs import FailingJob
 from agentflow.cluster.runs.results import COMPLETED, wait_for
 from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
+from agentflow.cluster.submitting.draws import Draws
 from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
 from agentflow.cluster.submitting.revision import revise
@@ -91,7 +92,6 @@ from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
-from agentflow.execution.submission.copied_generators import warn_of_copied_generators
 from agentflow.execution.submission.definitions import Definitions, definitions_in
 from agentflow.execution.submission.lost_writes import LostWrites
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
@@ -160,6 +160,7 @@ class RunManager:
         self._failing: weakref.WeakKeyDictionary[Repeats, FailingJob] = weakref.WeakKeyDictionary()
         """For each job of several runs. Its `Repeats` identifies it."""
         self.lost_writes = LostWrites()
+        self._draws = Draws(backend)
         self._shared_globals = SharedGlobals(
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
         )
@@ -284,6 +285,9 @@ class RunManager:
         if flow.asks_for_cache and self.cache is None and request.reuse is None:
             warn_of_no_cache()
         command = self._choose_placements(command, table)
+        self._draws.keep_apart(
+            flow, command, table, found.sources, is_part_of_job=request.failing is not None
+        )
         watch = self._warn_of_mistakes(command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
@@ -448,7 +452,6 @@ class RunManager:
         self.lost_writes.check_all(table.calls)
         if any(options.cap for options in command.options):
             self._shortage.check(command)
-        warn_of_copied_generators(command, table)
         if self.backend.sends_functions():
             _note_changed_variables(command, table)
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order

@@ -4,6 +4,7 @@
   calls of joblib and scikit-learn into tasks.
 - For `batch_size=`, `joint_options` tells the masters which tasks may share a call, and `joint_calls` makes that call.
 - `stored_flow` and `shared_values` store a run for other processes. `definitions` finds redefined functions, for a retry.
-- Three modules warn of results that would differ from a loop's: `copied_generators`, `lost_writes`, and `shared_globals`
+- `shared_generators` finds the random generators of which several calls get copies.
+- Two modules warn of results that would differ from a loop's: `lost_writes`, and `shared_globals`
   with `program_seeds` and `settings_dicts`.
 """

@@ -14,7 +14,7 @@ import functools
 import math
 import operator
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any
@@ -47,7 +47,17 @@ from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.joint_options import with_joints
+from agentflow.execution.submission.shared_generators import (
+    EarlierRuns,
+    Readers,
+    Submission,
+    Taken,
+    shared_draws,
+    taken_as_arguments,
+    taken_as_variables,
+)
 from agentflow.execution.submission.stored_flow import SentHandles, by_columns, pack_flow
+from agentflow.execution.task_context.call_streams import DrawShare
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import TaskSeeds, seeds_of
 from agentflow.execution.worker.locks import checked_locks
@@ -128,6 +138,10 @@ class CallTable:
     with_futures : set of int or None
         The positions of the calls that have a `FutureArgument`, or None if futures are passed as they are. A pickled
         table has their values instead.
+    with_generators : list of Taken
+        The submitted arguments that hold random generators, until the `settings` say how those are shared.
+    readers, input_shares
+        What `worker.shared_inputs` has found out.
     """
 
     calls: Sequence[Call | None]
@@ -151,6 +165,9 @@ class CallTable:
     engine_deaths: dict[int, int] = field(default_factory=dict)
     snapshot_secs: float = 0.0
     with_futures: set[int] | None = None
+    with_generators: list[Taken] = field(default_factory=list)
+    readers: Mapping[int, Readers] | None = None
+    input_shares: dict[Hashable, Mapping[bytes, DrawShare]] = field(default_factory=dict)
     _names: list[TaskId] = field(default_factory=list)
     _reader_counts: Counter[int] | None = None
     _constants: Sequence[Any] | None = None
@@ -253,7 +270,14 @@ class CallTable:
         settings = self.settings
         has_levels = settings.log_levels != CallerSettings().log_levels
         has_settings = settings.values or settings.rc_params or settings.initializer or settings.seeds
-        if has_settings or has_levels or settings.interpreter or settings.changed_variables or lookups:
+        if (
+            has_settings
+            or settings.shared_draws
+            or has_levels
+            or settings.interpreter
+            or settings.changed_variables
+            or lookups
+        ):
             return _read_table, (*parts, *rest)
         # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
         return _read_table, (*parts, self.traceparent) if self.traceparent else parts
@@ -443,8 +467,10 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
-    kept, lent = snapshot_calls(calls, ids, retried, flow.expansions)
+    kept, lent, may_have_generator = snapshot_calls(calls, ids, retried, flow.expansions)
     table = CallTable(kept, position, retry_on, ends, lent)
+    if may_have_generator:
+        table.with_generators = taken_as_arguments(calls, ids)
     if asked := {at: node.executor for at, node in nodes.items() if node.executor}:
         table.executors = list(map(asked.get, range(len(ids))))
     if len(calls) == 1 and lent:
@@ -584,15 +610,24 @@ def compile_flow(
     return submission, table
 
 
-def compile_growth(flow: Workflow, settings: CallerSettings) -> tuple[Grown, CallTable]:
-    """Compile a workflow that a task returned, to be added to the task's run, which has these settings."""
+def compile_growth(
+    flow: Workflow, settings: CallerSettings, *, is_cached: bool = False, has_copies: bool = False
+) -> tuple[Grown, CallTable]:
+    """Compile a workflow that a task returned, to be added to the task's run, which has these settings.
+
+    `is_cached` and `has_copies` say whether that run has a cache, and whether calls may get copies of their variables.
+    """
     if flow.sources:
         raise InvalidConfig(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
     graph, table = split_workflow(flow)
-    # These two know tasks by their positions in the other workflow.
-    table.settings = _with_seeds(settings._replace(seeds=None, watch=None), flow, table)
+    # These know tasks by their positions in the other workflow.
+    table.settings = _with_seeds(settings._replace(seeds=None, watch=None, shared_draws=None), flow, table)
+    arguments, table.with_generators = table.with_generators, []
+    variables = taken_as_variables(table, graph.functions, lambda _: True) if has_copies else []
+    submission = Submission(EarlierRuns(), is_cached=is_cached and not table.settings.seeds)
+    table.settings = table.settings._replace(shared_draws=shared_draws(arguments, variables, submission))
     return msgspec.structs.replace(graph, order=_ranks(graph)), table
 
 

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.execution.module_variables.unsent import ChangedVariable
+from agentflow.execution.task_context.call_streams import SharedDraws
 from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
@@ -89,6 +90,8 @@ class CallerSettings(NamedTuple):
         The locale, time zone, umask and recursion limit, for calls in other processes. The cache does not compare them.
     changed_variables : tuple of ChangedVariable
         The variables of the user's modules that a worker compares with its own, if it is not sent their values.
+    shared_draws : SharedDraws or None
+        The random generators of which several calls have copies.
 
     Examples
     --------
@@ -110,6 +113,7 @@ class CallerSettings(NamedTuple):
     watch: CallWatch | None = None
     interpreter: InterpreterSettings | None = None
     changed_variables: tuple[ChangedVariable, ...] = ()
+    shared_draws: SharedDraws | None = None
 
     @classmethod
     def capture(cls) -> CallerSettings:
@@ -187,7 +191,7 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
-        later += [None, self.interpreter, self.changed_variables]
+        later += [None, self.interpreter, self.changed_variables, self.shared_draws]
         # Earlier releases do not accept the later fields.
         while later and (not later[-1] or later[-1] == LogLevels()):
             later.pop()

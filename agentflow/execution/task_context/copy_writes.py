@@ -177,7 +177,7 @@ class CopyWatch:
         self._account = _account_of(function)
         self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
         has_more_to_find = not self._findings.has_warned
-        variables = _without_those_of(initializer, self._reached, copied) if has_more_to_find else []
+        variables = without_those_of(initializer, self._reached, copied) if has_more_to_find else []
         self._variables = [variable for variable in variables if not _is_private_set_up(variable)]
         self._before = _digests_of(self.callee, run) if self._variables else {}
         self._is_first_call = self._account.is_new
@@ -305,7 +305,7 @@ def _is_counter(variable: Variable, read: set[str]) -> bool:
     return type(value) is itertools.count or (type(value) is int and variable.name in read)
 
 
-def _without_those_of(
+def without_those_of(
     initializer: Initializer | None, reached: CopiedVariables, copied: Copied
 ) -> list[Variable]:
     """Return the variables that a callable reaches, except those with a name that the initializer uses."""

@@ -23,5 +23,6 @@ For particular features:
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
 - `overdue` describes the attempts that still run although they were abandoned.
 - `shared_arguments` finds the slow copies of arguments that the user could avoid.
+- `shared_inputs` finds the random generators in a result that several calls receive.
 - `missing_set_up` warns of calls that have fallen back to threads, and lack what the initializer has set up.
 """

@@ -32,9 +32,11 @@ from agentflow.execution.engines.table_futures import checked_futures, with_valu
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.joint_calls import JointCall
+from agentflow.execution.task_context.call_streams import DrawShare, with_streams
 from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
 from agentflow.execution.worker.lazy_arguments import copy_call
+from agentflow.execution.worker.shared_inputs import shares_in_input
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import Key, ObjectStore, Reference
@@ -94,7 +96,11 @@ class ArgumentBinder:
         calls = table.calls
         with_mutable_arguments = table.lent
         positions = calls_of(orders)
-        all_need_resolving = bool(table.with_futures or table.snapshot_secs) or orders[0].is_joint
+        draws = table.settings.shared_draws
+        needs_streams = draws is not None and draws.are_in_arguments
+        all_need_resolving = (
+            bool(table.with_futures or table.snapshot_secs) or orders[0].is_joint or needs_streams
+        )
         none_needs_resolving = not (all_need_resolving or with_mutable_arguments or orders[0].inputs)
         if none_needs_resolving and type(calls) is CallColumns and type(positions) is range:
             return _column_binder(calls[positions.start : positions.stop])
@@ -137,8 +143,32 @@ class ArgumentBinder:
 
         With `copies`, they are private copies. Otherwise the caller may only read or pickle them.
         """
+        shares: dict[bytes, DrawShare] = {}
         if order.is_joint:
-            return self._resolve_joint(order, table, refer, copies=copies)
+            fn, args, kwargs = self._resolve_joint(order, table, refer, shares, copies=copies)
+        else:
+            fn, args, kwargs = self._resolve_single(order, table, call, refer, given, shares, copies=copies)
+        draws = table.settings.shared_draws
+        if draws is not None and draws.are_in_arguments:
+            fn = with_streams(
+                fn, order, {**draws.shares, **shares} if shares else draws.shares, draws.originals
+            )
+        elif shares:
+            fn = with_streams(fn, order, shares, {})
+        return fn, args, kwargs
+
+    def _resolve_single(
+        self,
+        order: Order,
+        table: CallTable,
+        call: Call,
+        refer: Refer | None,
+        given: HeldInputs | None,
+        shares: dict[bytes, DrawShare],
+        *,
+        copies: bool,
+    ) -> tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]:
+        """Do `resolve` for one task, apart from the streams. Add the shared generators of its inputs to `shares`."""
         if table.with_futures:
             call = _with_futures_checked(table, order, call, has_values=copies)
         copy_hints = table.lent.get(order.call)  # None if all that was submitted is immutable
@@ -147,7 +177,9 @@ class ArgumentBinder:
                 return call.fn, call.args, call.kwargs
             return copy_call(CopyContext((copy_hints,)), call.fn, call.args, call.kwargs)
         loan = Loan((copy_hints,))
-        inputs = _Inputs(self._objects, self._loader, self._make_missing, order, table, loan, given, refer)
+        inputs = _Inputs(
+            self._objects, self._loader, self._make_missing, order, table, loan, given, refer, shares
+        )
         if order.kind is CALL:
             args = tuple(map(inputs.fill, call.args))
         else:
@@ -161,9 +193,15 @@ class ArgumentBinder:
         return copy_call(loan, call.fn, args, kwargs)
 
     def _resolve_joint(
-        self, order: Order, table: CallTable, refer: Refer | None, *, copies: bool
+        self,
+        order: Order,
+        table: CallTable,
+        refer: Refer | None,
+        shares: dict[bytes, DrawShare],
+        *,
+        copies: bool,
     ) -> tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]:
-        """Do `resolve` for a task with `batch_size=`. The first argument is the list of its rows' items."""
+        """Do the same for a task with `batch_size=`. The first argument is the list of its rows' items."""
         rows = rows_in([order])
         calls = cast("list[Call]", [table.calls[row.call] for row in rows])
         if table.with_futures:
@@ -173,7 +211,9 @@ class ArgumentBinder:
             ]
         copy_hints = {id(hints): hints for row in rows if (hints := table.lent.get(row.call)) is not None}
         loan = Loan(tuple(copy_hints.values()))
-        inputs = _Inputs(self._objects, self._loader, self._make_missing, order, table, loan, None, refer)
+        inputs = _Inputs(
+            self._objects, self._loader, self._make_missing, order, table, loan, None, refer, shares
+        )
         items = []
         for row, call in zip(rows, calls, strict=True):
             if row.kind is not CALL:
@@ -214,6 +254,8 @@ class _Inputs:
         Results that the batch holds instead of the store.
     refer : callable, optional
         Returns references to use in place of results.
+    shares : dict
+        Receives the random generators in the results that other calls get too.
     """
 
     objects: ObjectStore
@@ -224,6 +266,7 @@ class _Inputs:
     loan: Loan
     given: HeldInputs | None
     refer: Refer | None
+    shares: dict[bytes, DrawShare]
     _made_by: dict[int, AttemptId] = field(init=False)
     """The attempt that has produced each input, by the position of its task."""
     _found: dict[AttemptId, Any] = field(default_factory=dict)
@@ -269,10 +312,10 @@ class _Inputs:
                     return on_engine.item(item)
         except ObjectLost:
             raise inputs_lost(self.objects, self.order, task) from None
-        value = self._borrow(task, attempt)
+        value = self._borrow(task, attempt, is_item=item is not None)
         return value if item is None else value[item]
 
-    def _borrow(self, task: int, attempt: AttemptId) -> Any:
+    def _borrow(self, task: int, attempt: AttemptId, *, is_item: bool) -> Any:
         """Return an attempt's result, and register it with the loan, which copies it later."""
         if attempt in self._found:
             return self._found[attempt]
@@ -285,6 +328,8 @@ class _Inputs:
                     kept = self.loader.load(kept.value, attempt)
             except ObjectLost:
                 raise inputs_lost(self.objects, self.order, task, self.given or ()) from None
+        if type(kept.value) not in NEVER_COPIED:
+            self.shares.update(shares_in_input(self.table, self.order, task, attempt, kept, is_item=is_item))
         value = self.loan.borrow(kept)
         self._found[attempt] = value
         return value

@@ -384,7 +384,10 @@ class Completer:
     def _compile_returned(self, order: Order, flow: Workflow) -> tuple[Grown, CallTable]:
         """Compile a workflow that a task has returned, with the settings and the cache of its run."""
         parent = self._tables.get(order)
-        grown, table = compile_growth(flow, parent.settings)
+        has_copies = parent.is_copy or parent.placements is not None
+        grown, table = compile_growth(
+            flow, parent.settings, is_cached=parent.cache is not None, has_copies=has_copies
+        )
         table.traceparent = parent.traceparent
         table.code = parent.code
         table.is_copy = parent.is_copy

@@ -22,7 +22,7 @@ from agentflow.transport.tcp.peer import Address
 HEAD: Final = 4
 """The size of the length prefix."""
 
-PROTOCOL: Final = 10
+PROTOCOL: Final = 11
 """The version of this protocol; both ends must have the same.
 
 It also covers the algorithm by which tasks are placed. Masters and clients derive placements from the log, and would

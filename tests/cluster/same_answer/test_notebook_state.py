@@ -1,7 +1,6 @@
 """A task sees the notebook's classes, globals, generators and settings as a loop in the notebook does."""
 
 import decimal
-import itertools
 import random
 import threading
 import warnings
@@ -13,7 +12,6 @@ from polling import SOON
 from slow_cases import with_slow
 
 import agentflow as af
-from agentflow.execution.submission.copied_generators import CopiedGenerator
 
 ITEMS = range(5)
 FAILED = (af.TaskFailed, af.UpstreamFailed)
@@ -178,33 +176,39 @@ def test_a_task_that_seeds_the_global_generator_draws_as_the_notebook_does(place
     assert place[1].submit(draw["draw"]).result(timeout=SOON) == random.Random(7).random()
 
 
-LINES = itertools.count(step=10)
-
 OWN_GENERATORS = {
     "global": "draw = lambda _: rng.random()",
     "helper": "helper = lambda: rng.random()\ndraw = lambda _: helper()",
     "method": "normal = rng.normal\ndraw = lambda _: normal()",
     "attribute": "class Dice:\n def roll(self, _): return self.rng.random()\ndice = Dice()\ndice.rng = rng\ndraw = dice.roll",
+    "deep": "model = {'parts': [(rng,)]}\ndraw = lambda _: model['parts'][0][0].random()",
 }
 
 
 @pytest.mark.parametrize("source", OWN_GENERATORS.values(), ids=OWN_GENERATORS)
-def test_a_generator_of_the_function_is_shared_by_threads_and_warned_of_elsewhere(way, source):
-    # A cluster warns once of each function, so the same source must be another one.
-    draw = cell("\n" * next(LINES) + source, rng=np.random.default_rng(0))["draw"]
-    if way.kind == "threads":
-        assert len(set(way.map(draw, [0] * 5))) == 5
-    else:
-        with pytest.warns(UserWarning, match="writes to .* generator draw the same numbers"):
-            way.map(draw, [0] * 5)
+def test_tasks_draw_different_numbers_from_a_generator_of_their_function(way, source):
+    draw = cell(source, rng=np.random.default_rng())["draw"]
+    assert len({*way.map(draw, [0] * 5), *way.map(draw, [0] * 5)}) == 10
 
 
-@pytest.mark.parametrize(
-    "rng", [random.Random(0), np.random.default_rng(0), np.random.RandomState(0)], ids=type
-)
-def test_a_generator_that_several_tasks_take_is_warned_of(way, rng):
-    with pytest.warns(CopiedGenerator, match="rng.spawn"):
-        way.map(lambda _, rng: rng.random(), ITEMS, rng=rng)
+@pytest.mark.parametrize("kind", [random.Random, np.random.default_rng, np.random.RandomState])
+def test_tasks_draw_different_numbers_from_a_generator_in_an_argument(way, kind):
+    def draw(_, model):
+        return model["parts"][0].random()
+
+    model = {"parts": [kind(0)]}
+    assert len({*way.map(draw, ITEMS, model=model), *way.map(draw, ITEMS, model=model)}) == 2 * len(ITEMS)
+    assert model["parts"][0].random() == kind(0).random()
+
+
+def test_tasks_that_seed_a_generator_again_get_the_numbers_of_a_loop(way):
+    def draw(seed, rng):
+        rng.seed(seed)
+        return rng.random()
+
+    assert way.map(draw, range(5), rng=np.random.RandomState(0)) == [
+        np.random.RandomState(seed).random() for seed in range(5)
+    ]
 
 
 def test_task_seed_gives_the_same_numbers_everywhere(way):

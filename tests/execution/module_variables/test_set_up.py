@@ -176,8 +176,8 @@ def test_a_model_that_the_program_switches_during_a_run_is_not_taken_for_set_up(
     assert ["may be mixed" in text for text in texts] == [True]
 
 
-def test_a_seeded_generator_is_warned_of_whatever_its_name(project):
+def test_each_process_draws_other_numbers_from_a_generator_that_a_module_has_seeded(project):
     project.write(config="import random\n_rng = random.Random(1)\ndef use(_): return _rng.random()")
     with af.Cluster(masters=1) as cluster:
-        _, [warning] = project.map(cluster, "config.use", executor="processes")
-    assert "`_rng`" in warning
+        drawn, warned = project.map(cluster, "config.use", range(20), executor="processes")
+    assert (len(set(drawn)), warned) == (20, [])

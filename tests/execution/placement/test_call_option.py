@@ -150,10 +150,9 @@ def test_calls_on_threads_are_warned_of_beside_workers_with_processes(notebook, 
 
 
 @pytest.mark.slow
-def test_a_generator_that_a_call_copies_to_processes_is_warned_of(notebook, threads):
+def test_a_generator_that_a_call_copies_to_processes_repeats_no_draw(notebook, threads):
     notebook.run("import random\nrng = random.Random(1)\ndef draw(_): return rng.random()")
-    with pytest.warns(UserWarning, match="draw writes to `rng`"):
-        threads.map(notebook.draw, range(2), executor="processes").result(timeout=SOON)
+    assert len(set(threads.map(notebook.draw, range(8), executor="processes").result(timeout=SOON))) == 8
 
 
 @pytest.mark.slow

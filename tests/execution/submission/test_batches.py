@@ -12,7 +12,6 @@ import pytest
 
 import agentflow as af
 from agentflow.execution.submission.batches import InBatches, lookup_tables
-from agentflow.execution.submission.copied_generators import CopiedGenerator
 
 
 def inverse(x, digits=2):
@@ -119,16 +118,6 @@ def test_the_function_may_have_parameters_named_as_those_of_the_wrapper(sim):
 def test_a_workflow_as_the_result_of_a_call_is_refused_rather_than_never_run(sim):
     with pytest.raises(af.UpstreamFailed, match="a call returned the workflow 'a'"):
         sim.map(af.Workflow, ["a", "b"], chunksize=2).result()
-
-
-def test_the_calls_of_a_single_chunk_that_take_one_random_generator_are_warned_of(sim):
-    def draw(_, rng):
-        return rng.random()
-
-    with pytest.warns(CopiedGenerator):
-        sim.map(draw, [1, 2], rng=np.random.default_rng(0), chunksize=2)
-    with pytest.warns(CopiedGenerator):
-        sim.map(functools.partial(draw, rng=np.random.default_rng(0)), [1, 2], chunksize=2)
 
 
 READS = [

@@ -71,14 +71,10 @@ WRITES = {
     "an attribute": ("types.SimpleNamespace(rows=[])", "thing.rows.append(n)"),
     "a memo": ("{}", "n in thing or thing.setdefault(n, 1)"),
     "a graph": ("nx.Graph()", "thing.add_edge(n, 0)"),
-    "a generator in a dict": ("{'rng': random.Random(1)}", "thing['rng'].random()"),
-    "a generator": ("np.random.default_rng(1)", "thing.random()"),
-    "a partial": ("functools.partial(random.Random(1).gauss, 0)", "thing(1)"),
     "an iterator": ("iter(range(100))", "next(thing)"),
     "an array": ("np.zeros(6)", "thing[n] = 1"),
     "an assignment": ("None", "thing = n"),
     "a counter": ("0", "thing += 1"),
-    "a generator beside a huge array": ("[np.zeros(2_000_000), random.Random(1)]", "thing[1].random()"),
     "a huge list": ("[0] * 100_000", "thing.__iadd__([n])"),
     "a huge array": ("np.zeros(2_000_000)", "thing[n] = 1"),
     "a huge table": ("pd.DataFrame({'v': np.zeros(2_000_000)})", "thing.loc[n, 'v'] = 1"),
@@ -88,6 +84,23 @@ WRITES = {
 @pytest.mark.parametrize(("value", "statement"), WRITES.values(), ids=WRITES)
 def test_a_write_gets_one_warning_that_names_the_variable(cluster, value, statement):
     assert said_by(cluster, function_of(value, statement)) == ["use writes to `thing`"]
+
+
+DRAWS = {
+    "a generator in a dict": ("{'rng': random.Random(1)}", "thing['rng'].random()"),
+    "a generator": ("np.random.default_rng(1)", "thing.random()"),
+    "a partial": ("functools.partial(random.Random(1).gauss, 0)", "thing(1)"),
+    "a generator beside a huge array": ("[np.zeros(2_000_000), random.Random(1)]", "thing[1].random()"),
+}
+
+
+@pytest.mark.parametrize(("value", "statement"), DRAWS.values(), ids=DRAWS)
+def test_a_draw_gets_a_warning_only_if_it_took_numbers_that_the_program_will_draw_too(
+    cluster, value, statement
+):
+    use = function_of(value, statement)
+    assert said_by(cluster, use, [0]) == ["use writes to `thing`"]
+    assert said_by(cluster, use) == []
 
 
 READS = {
@@ -120,7 +133,7 @@ REACHED = {
     "a method": ("rows = []\nclass Log:\n def use(self, n): rows.append(n)\nuse = Log().use", "`rows`"),
     "a class": ("class Stats: calls = 0\ndef use(n): Stats.calls += 1", "`calls`"),
     "its object": ("class Log(list):\n def use(self, n): self.append(n)\nuse = Log().use", "its Log object"),
-    "a library's method": ("use = np.random.default_rng(1).normal", "its Generator object"),
+    "a library's method": ("use = collections.deque().append", "its deque object"),
     "a coroutine": ("rows = []\nasync def use(n): rows.append(n)", "`rows`"),
     "two variables": ("one, other = [], set()\ndef use(n): one.append(n), other.add(n)", "`one` and `other`"),
 }
@@ -228,7 +241,7 @@ def test_each_cluster_warns_although_their_runs_have_the_same_keys_and_process(k
 )
 def test_the_warning_names_only_the_remedies_that_fit(cluster, value, statement, fitting):
     with said() as texts:
-        cluster.map(function_of(value, statement), range(6)).result(timeout=SOON)
+        cluster.submit(function_of(value, statement), 1).result(timeout=SOON)
     named = [word for word in ("once_per_process", "counter", "seed", "cache") if word in texts[0]]
     assert named == ([fitting] if fitting else [])
 

@@ -17,10 +17,12 @@ from agentflow.execution.cache.fingerprints.configuration import without_attribu
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash, flat_digest
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable, Parts, TooLarge
 from agentflow.execution.cache.observing.patches import original_of
+from agentflow.execution.task_context.streams import stream_of
 from agentflow.introspection.attributes import is_cache, own_attributes
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.own_generators import generator_classes
 from agentflow.introspection.reach import CONTAINERS
 from agentflow.objects.sizes import is_pandas
 
@@ -111,9 +113,16 @@ class _CopyHash(ValueHash):
         kind = type(value)
         # A process draws from its own global generator, and our objects, such as a loader, are meant to be used there.
         is_not_copied = module_of_generator(value) or library_of(kind) == "agentflow"
+        # Nothing is lost with the state of a stream, from which no other copy draws.
+        has_stream = issubclass(kind, generator_classes()) and stream_of(value) is not None
         if issubclass(kind, enum.Enum):
             self.add(value._name_)
-        elif issubclass(kind, _WITHOUT_STATE) or is_not_copied or kind.__module__ in _FILLED_BY_READING:
+        elif (
+            issubclass(kind, _WITHOUT_STATE)
+            or is_not_copied
+            or has_stream
+            or kind.__module__ in _FILLED_BY_READING
+        ):
             self.write(b"code")
         elif (entries := entries_read(value)) is not value:
             self.add(entries)

@@ -1,0 +1,264 @@
+"""Finds the random generators of which several calls get copies; `task_context.call_streams` keeps their draws apart.
+
+A generator's heir, which keeps its state, is the call that would get the same numbers from it in a loop:
+
+- the only call that takes it, or the first of several tasks that are not items of a map;
+- of a list that has a generator for each call, the call at the same position.
+
+It has no heir if an earlier run has taken it, unless the program has seeded it again since.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from types import FunctionType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from agentflow.core.scheduling import Call
+from agentflow.core.task_ids import ParsedId
+from agentflow.core.values.references import other_references
+from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.task_context.call_streams import (
+    SEARCHED_OBJECTS,
+    DrawShare,
+    Place,
+    SharedDraws,
+    bound_arguments,
+    fresh_use,
+)
+from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables
+from agentflow.execution.task_context.streams import stream_of
+from agentflow.ids import TaskId
+from agentflow.introspection.own_generators import generators_in, looks_newly_seeded, state_digest
+
+if TYPE_CHECKING:
+    from agentflow.execution.submission.compile import CallTable
+
+MIN_PRUNED: Final = 64
+"""The number of remembered generators from which those that the program has dropped are forgotten."""
+
+
+class Taker(NamedTuple):
+    """A call that takes a generator. An `is_open` one stands for all calls of a map over a result."""
+
+    place: Place
+    is_item: bool = False
+    is_open: bool = False
+
+
+class Taken(NamedTuple):
+    """The generators of one argument or variable, and the calls that take that."""
+
+    generators: Sequence[Any]
+    takers: list[Taker]
+
+
+class Readers(NamedTuple):
+    """The calls that receive a task's result: the first, unless an earlier run has had it too, and their number."""
+
+    first: Taker | None
+    count: int  # type: ignore[assignment]
+    use: int
+
+
+def takers_of(call: Call, position: int, task: TaskId) -> list[Taker]:
+    """List the calls that a task makes."""
+    parsed = ParsedId(task)
+    if isinstance(call.fn, InBatches) and type(call.args[0]) is list:
+        return [Taker(Place(position, item), is_item=True) for item in range(len(call.args[0]))]
+    is_item = parsed.is_expander or parsed.index is not None
+    return [Taker(Place(position), is_item, is_open=parsed.is_expander)]
+
+
+def taken_as_arguments(calls: Sequence[Call | None], tasks: Sequence[TaskId]) -> list[Taken]:
+    """Return the arguments of a workflow's calls that hold generators."""
+    found: dict[int, tuple[Any, list[Any], list[Taker]]] = {}
+
+    def take(value: Any, takers: Iterable[Taker]) -> None:
+        if id(value) not in found:
+            found[id(value)] = value, generators_in(value), []
+        _, generators, earlier = found[id(value)]
+        earlier.extend(takers if generators else ())
+
+    for position, (call, task) in enumerate(zip(calls, tasks, strict=True)):
+        if call is None:
+            continue
+        takers, values = takers_of(call, position, task), [*call.args, *call.kwargs.values()]
+        if len(takers) > 1:  # the first argument of a chunk has the item of each call
+            for item, taker in zip(values.pop(0), takers, strict=True):
+                take(item, [taker])
+        for value in (*values, *bound_arguments(call.fn)):
+            take(value, takers)
+    return [Taken(generators, takers) for _, generators, takers in found.values() if generators]
+
+
+def taken_as_variables(
+    table: CallTable, functions: Sequence[int], has_copies: Callable[[int], bool]
+) -> list[Taken]:
+    """Return the variables that hold generators, of the functions whose calls get copies of them.
+
+    `functions` has the number of each call's function, unless that is the same for all. `has_copies` takes a position.
+    """
+    positions: dict[int, Any] = defaultdict(list) if functions else {0: range(len(table.calls))}
+    for position, number in enumerate(functions):
+        positions[number].append(position)
+    search = _VariableSearch(table)
+    for of_function in filter(None, positions.values()):
+        # The closures of a function, or the objects of a method, are alike in whether they have generators.
+        if has_copies(of_function[0]) and search.variables_of(of_function[0]):
+            for position in of_function:
+                search.add(position)
+    return [each for each in search.taken.values() if each.takers]
+
+
+class _VariableSearch:
+    """Collects the variables of a table's calls that hold generators."""
+
+    def __init__(self, table: CallTable) -> None:
+        self.taken: dict[int, Taken] = {}
+        """By the `id` of a variable's value."""
+        self._table = table
+        self._of_code: dict[tuple[int, ...], list[Taken]] = {}
+
+    def add(self, position: int) -> None:
+        """Count the calls of a task among the takers of their variables."""
+        if (call := self._table.calls[position]) is not None:
+            for each in self.variables_of(position):
+                each.takers.extend(takers_of(call, position, self._table.name_at(position)))
+
+    def variables_of(self, position: int) -> list[Taken]:
+        """Return the variables of a task's function, and of the functions among its arguments."""
+        if (call := self._table.calls[position]) is None:
+            return []
+        callee = unwrapped(call.fn)
+        passed = [each for each in (*call.args, *call.kwargs.values()) if type(each) is FunctionType]
+        key = tuple(map(id, (callee, *passed)))
+        if key not in self._of_code:
+            variables = CopiedVariables(callee, passed, Copied.MODULES).variables
+            values = {id(value): value for value in (variable.read() for variable in variables)}
+            for at in values.keys() - self.taken.keys():
+                self.taken[at] = Taken(generators_in(values[at], limit=SEARCHED_OBJECTS), [])
+            self._of_code[key] = [self.taken[at] for at in values if self.taken[at].generators]
+        return self._of_code[key]
+
+
+def heir_among(
+    first: Taker, calls: int, index: int, count: int, call_at_index: Callable[[], Place | None]
+) -> Place | None:
+    """Return the heir of the generator at an index, among the `count` in a value that a number of calls take."""
+    if first.is_open:
+        return first.place._replace(item=index) if count > 1 else None
+    if calls == 1 or not first.is_item:
+        return first.place
+    return call_at_index() if index < calls <= count else None
+
+
+class EarlierRuns:
+    """Counts the runs of one cluster that have taken each generator. Any thread may use it; `_lock` guards it."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._uses: dict[int, _Uses] = {}
+        self._pruned_at = MIN_PRUNED
+
+    def take(self, generator: Any, digest: bytes, seeds: int | None) -> int:
+        """Return the `DrawShare.use` of a run. Runs with the same `Submission.seeds` get the same."""
+        with self._lock:
+            uses = self._uses.get(id(generator))
+            # A generator that has only been advanced continues the sequence from which the first run has drawn.
+            if uses is None or (uses.digest != digest and looks_newly_seeded(generator)):
+                self._prune()
+                uses = self._uses[id(generator)] = _Uses([generator], digest)
+            uses.digest = digest
+            use = uses.count if seeds is None else uses.of_seeds.setdefault(seeds, uses.count)
+            uses.count += use == uses.count
+            return use
+
+    def _prune(self) -> None:
+        if len(self._uses) >= self._pruned_at:
+            self._uses = {key: uses for key, uses in self._uses.items() if other_references(uses.box)}
+            self._pruned_at = max(MIN_PRUNED, 2 * len(self._uses))
+
+
+@dataclass(slots=True)
+class _Uses:
+    box: list[Any]
+    """The generator. Those of NumPy cannot be referenced weakly."""
+    digest: bytes
+    count: int = 0
+    of_seeds: dict[int, int] = field(default_factory=dict)
+
+
+class Submission(NamedTuple):
+    """What the shares of a run depend on besides its calls.
+
+    Attributes
+    ----------
+    earlier : EarlierRuns
+        It counts this run too.
+    seeds : int or None
+        Identifies the run's `task_seed=`, with which a second submission must repeat the first.
+    is_cached : bool
+        Whether the run has a cache.
+    is_part_of_job : bool
+        Whether the run is one of several that a stream or an executor submits.
+    """
+
+    earlier: EarlierRuns
+    seeds: int | None = None
+    is_cached: bool = False
+    is_part_of_job: bool = False
+
+
+def shared_draws(
+    arguments: list[Taken], variables: list[Taken], submission: Submission
+) -> SharedDraws | None:
+    """Return how a run shares these generators; None if each belongs to one call."""
+    taken = arguments + variables
+    has_one_call = len({taker.place for each in taken for taker in each.takers[:2]}) == 1
+    salt = fresh_use() if submission.is_cached and submission.seeds is None else 0
+    shares: dict[bytes, DrawShare] = {}
+    originals: dict[int, Any] = {}
+    of_variables = {id(generator) for each in variables for generator in each.generators}
+    for generator, taker, heir in _by_generator(taken):
+        # A map may be given its list of generators again, to compare two functions on the same numbers.
+        is_item = taker is not None and taker.is_item and not (has_one_call or submission.is_part_of_job)
+        if is_item and id(generator) not in of_variables:
+            continue
+        digest = state_digest(generator)
+        use = submission.earlier.take(generator, digest, submission.seeds)
+        # A task passes on its own argument. While that is veiled, the copies are not made from its stream.
+        if (stream := stream_of(generator)) is not None and stream.digest == digest:
+            use += stream.seed
+        if use or taker is None:
+            shares[digest] = DrawShare(use + salt, None if use else heir)
+            originals[id(generator)] = generator
+        elif id(generator) in of_variables:  # a process gives streams to all of these, if any is shared
+            shares.setdefault(digest, DrawShare(heir=heir))
+    if not originals:
+        return None
+    in_arguments = any(id(generator) in originals for each in arguments for generator in each.generators)
+    in_variables = not of_variables.isdisjoint(originals)
+    originals |= {id(generator): generator for each in variables for generator in each.generators}
+    return SharedDraws(shares, in_arguments, in_variables, originals=originals)
+
+
+def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, Taker | None, Place | None]]:
+    """Yield each generator with the call that takes it, if that is only one, and with its heir."""
+    holders: defaultdict[int, list[tuple[Taken, int]]] = defaultdict(list)
+    for each in taken:
+        for index, generator in enumerate(each.generators):
+            holders[id(generator)].append((each, index))
+    for found in holders.values():
+        (generators, takers), index = found[0]
+        first = takers[0]
+        is_alone = not first.is_open and all(taker == first for each, _ in found for taker in each.takers)
+        calls = 1 if is_alone else max(2, len(takers))
+        # A generator that several values hold has no position of its own.
+        count = len(generators) if len(found) == 1 else 1
+        heir = heir_among(first, calls, index, count, lambda: takers[index].place)  # noqa: B023
+        yield generators[index], first if is_alone else None, heir
