@@ -7,11 +7,13 @@ printed, and sets the exit status.
 from __future__ import annotations
 
 import sys
+import traceback
 from collections.abc import Sequence
 from typing import Protocol
 
 from agentflow._util.system.exit_status import fail_at_exit
 from agentflow.errors import TaskFailed, TimedOut
+from agentflow.errors.text_secrets import mask_secrets
 from agentflow.errors.tracebacks import without_ours
 
 
@@ -38,5 +40,6 @@ def leave_all(clusters: Sequence[_Cluster]) -> None:
 
 def _fail_script(error: BaseException) -> None:
     error.__traceback__ = without_ours(error.__traceback__)
-    sys.excepthook(type(error), error, error.__traceback__)
+    # `sys.excepthook` would print the function's own exception unmasked.
+    print(mask_secrets("".join(traceback.format_exception(error))), end="", file=sys.stderr)
     fail_at_exit()

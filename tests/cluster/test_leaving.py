@@ -332,7 +332,7 @@ cluster.map(export_later, range(6, 9), rate_limit="10/s")
 @pytest.mark.parametrize(
     ("ending", "status", "said"),
     [
-        ("cluster.map(int, ['one']).wait()", 120, "never read the error. To go on"),
+        ("cluster.map(int, ['/?key=' + 'tiger'[::-1]]).wait()", 120, "never read the error. To go on"),
         pytest.param(
             "run = cluster.map(int, ['one']).wait()", 0, "never read the error;", marks=pytest.mark.slow
         ),
@@ -347,6 +347,7 @@ cluster.map(export_later, range(6, 9), rate_limit="10/s")
 def test_the_status_of_a_script_says_whether_its_work_was_done(tmp_path, ending, status, said):
     found, errors = run_script(tmp_path, ending)
     assert (found, errors.count(said)) == (status, 1), errors
+    assert "regit" not in errors
 
 
 @pytest.mark.slow

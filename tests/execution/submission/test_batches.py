@@ -11,7 +11,8 @@ import numpy as np
 import pytest
 
 import agentflow as af
-from agentflow.execution.submission.batches import InBatches, lookup_tables
+from agentflow.execution.submission.batches import InBatches, lookup_tables, outcomes_in
+from agentflow.serialization.exceptions import OUTCOMES
 
 
 def inverse(x, digits=2):
@@ -213,3 +214,9 @@ def test_the_calls_of_a_chunk_get_one_table_as_a_keyword_or_in_a_partial():
     table = {"a": 1}
     assert InBatches(functools.partial(owner, table))([1, 2]) == [id(table)] * 2
     assert InBatches(lambda _, table: id(table.get.__self__))([1, 2], table=table) == [id(table)] * 2
+
+
+def test_the_errors_of_a_chunk_are_masked_although_they_were_stored_whole():
+    error = ValueError()
+    vars(error)[OUTCOMES] = [(1, None), (None, "HTTPError: 404 for /oslo?key=tiger")]
+    assert outcomes_in(error) == [(1, None), (None, "HTTPError: 404 for /oslo?key=***")]
