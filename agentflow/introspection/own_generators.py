@@ -6,6 +6,7 @@ import gc
 import hashlib
 import random
 import sys
+from array import array
 from collections.abc import Container, Iterable
 from itertools import islice
 from types import AsyncGeneratorType, CoroutineType, FrameType, FunctionType, GeneratorType, ModuleType
@@ -53,7 +54,7 @@ def generators_in(value: Any, skip: Container[int] = (), limit: int = sys.maxsiz
     >>> generators_in({"deep": [(second.gauss,)], "near": first, "global": random.random}) == [first, second]
     True
     """
-    classes, array = generator_classes(), getattr(sys.modules.get("numpy"), "ndarray", ())
+    classes, ndarray = generator_classes(), getattr(sys.modules.get("numpy"), "ndarray", ())
     found: list[Any] = []
     seen: dict[int, Any] = {}  # it keeps them alive, so that no id is used twice
     level = [value]
@@ -71,7 +72,7 @@ def generators_in(value: Any, skip: Container[int] = (), limit: int = sys.maxsiz
                 parts += list(islice(each.values(), room))
             elif issubclass(kind, classes):
                 found.append(each)
-            elif issubclass(kind, array):  # the garbage collector does not look inside arrays
+            elif issubclass(kind, ndarray):  # the garbage collector does not look inside arrays
                 parts += _objects_in(each, room)
             elif not (issubclass(kind, _CODE) or _is_ours(kind)):
                 parts += gc.get_referents(each)[:room]
@@ -80,8 +81,8 @@ def generators_in(value: Any, skip: Container[int] = (), limit: int = sys.maxsiz
     return list(filter(_has_own_state, found))
 
 
-def _objects_in(array: Any, limit: int) -> list[Any]:
-    plain = sys.modules["numpy"].asarray(array)  # a subclass may have code of its own
+def _objects_in(values: Any, limit: int) -> list[Any]:
+    plain = sys.modules["numpy"].asarray(values)  # a subclass may have code of its own
     return list(plain.flat[:limit]) if plain.dtype == object else []
 
 
@@ -119,6 +120,10 @@ def state_digest(generator: Any) -> bytes:
     state: Any
     if isinstance(generator, random.Random):
         state = generator.getstate()
+        if (
+            type(state) is tuple and len(state) == 3 and type(state[1]) is tuple
+        ):  # a subclass may have another
+            state = array("Q", state[1])
     elif is_of_torch(generator):
         state = bytes(generator.get_state().tolist())
     else:

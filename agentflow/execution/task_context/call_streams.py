@@ -161,7 +161,7 @@ class _WithStreams(Wrapper):
         if share is None or share.heir == place:
             return False
         label = digest + f"{share.use:x} {place.item} {self._task!a}".encode()
-        give_stream(generator, int.from_bytes(hashlib.sha256(label).digest()[:16]))
+        give_stream(generator, digest, int.from_bytes(hashlib.sha256(label).digest()[:16]))
         return True
 
 
@@ -208,11 +208,12 @@ class VariableStreams:
         with _giving:
             for generator in generators:
                 stream = stream_of(generator)
-                share = draws.shares.get(state_digest(generator) if stream is None else stream.digest)
+                digest = state_digest(generator) if stream is None else stream.digest
+                share = draws.shares.get(digest)
                 # In another process, a module has made its own generator, perhaps from the same seed as in all others.
                 is_copy = not is_local or (share is not None and id(generator) not in draws.originals)
                 if stream is None and is_copy:
-                    give_stream(generator, fresh_use())
+                    give_stream(generator, digest, fresh_use())
                 if share is not None and share.heir is not None and is_copy:
                     self._inherited.setdefault(share.heir.call, []).append((share.heir.item, generator))
 

@@ -41,18 +41,17 @@ class Stream:
         self.seed, self.digest, self.original, self.start = seed, digest, original, start
 
 
-def give_stream(generator: Any, seed: int) -> None:
-    """Make a generator draw from a stream.
+def give_stream(generator: Any, digest: bytes, seed: int) -> None:
+    """Make a generator with this `state_digest` draw from a stream.
 
     Examples
     --------
     >>> import copy
     >>> generator, first = random.Random(1), random.Random(1).random()
-    >>> give_stream(generator, 7)
+    >>> give_stream(generator, state_digest(generator), 7)
     >>> copy.copy(generator).random() == first, generator.random() == first
     (True, False)
     """
-    digest = state_digest(generator)
     if isinstance(generator, random.Random):
         _give_to_python(generator, seed, digest)
     elif is_of_torch(generator):

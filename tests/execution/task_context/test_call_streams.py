@@ -83,7 +83,7 @@ def on(request, live):
 @any_kind
 def test_a_stream_reads_as_its_original_until_it_is_used(kind):
     rng, first = kind(0), kind(0).random()
-    give_stream(rng, 1)
+    give_stream(rng, b"", 1)
     copies = [copy.deepcopy(rng), pickle.loads(pickle.dumps(rng))]
     assert [(type(each), each.random()) for each in copies] == [(type(kind(0)), first)] * 2
     assert rng.random() != first
@@ -93,7 +93,7 @@ def test_a_stream_reads_as_its_original_until_it_is_used(kind):
 @any_kind
 def test_a_stream_without_its_veil_is_copied_as_itself(kind):
     rng = kind(0)
-    give_stream(rng, 1)
+    give_stream(rng, b"", 1)
     lift_veil(rng)
     assert copy.deepcopy(rng).random() == rng.random() != kind(0).random()
 
