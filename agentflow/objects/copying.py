@@ -2,7 +2,7 @@
 
 Invariant: modifying a copy affects neither the original nor any other copy. An object that occurs twice in a
 value is copied once. Two kinds of objects are shared instead: immutable ones, and those that cannot be
-copied, such as a lock, a socket, a connection, or any object that holds one. So is the node of a parsed page,
+copied, such as a lock, a socket, a connection, or any object that holds one. So is a part of a parsed page,
 whose copy would lose that page.
 
 This is like `copy.deepcopy`, but plain data is copied in C, which is about 20 times as fast; see
@@ -39,7 +39,7 @@ from agentflow.introspection.attributes import is_library_class, lost_attributes
 from agentflow.introspection.global_generators import module_of_generator
 from agentflow.objects.bulk_copies import CopyLayout
 from agentflow.objects.shared_memory import Pages
-from agentflow.serialization.documents import has_document
+from agentflow.serialization.documents import copy_root, is_lxml_root, is_part_of_document
 
 NEVER_COPIED: Final[frozenset[type]] = frozenset(
     {
@@ -377,7 +377,7 @@ def _copy_attributes(context: CopyContext, value: Any) -> Any:
 
 def copy_object(context: CopyContext, value: Any) -> Any:
     """Copy an instance of any class by `__deepcopy__` or `__reduce_ex__`, unless it owns a resource such as a lock."""
-    if module_of_generator(value) or has_document(value):
+    if module_of_generator(value) or is_part_of_document(value):
         return pinned(context, value)
     return context.copy_or_share(value, _copy_instance)
 
@@ -408,13 +408,15 @@ def _copy_instance(context: CopyContext, value: Any) -> Any:
 
 def _deep_copy(context: CopyContext, value: Any, deep: Callable[[Any, dict[int, Any]], Any]) -> Any:
     """Call an object's `__deepcopy__`. If that has taken nodes out of their documents, call it again with those shared."""
+    if is_lxml_root(value):
+        return copy_root(value)
     context.mark_opaque()
     memo = context.memo
     # `copy.deepcopy` lists each object that it copies under this key, to keep it alive.
     originals = memo.setdefault(id(memo), [])
     memo_size, count = len(memo), len(originals)
     copied = deep(value, memo)
-    if nodes := list(filter(has_document, originals[count:])):
+    if nodes := list(filter(is_part_of_document, originals[count:])):
         context.roll_back(memo_size)
         for node in nodes:
             context.own(node)

@@ -4,11 +4,16 @@ These libraries copy a node without its parent and its siblings, so `heading.fin
 `objects.copying` therefore shares such a node, and the pickler writes it as a position in its document. ElementTree's nodes
 do not know their parents, and minidom's copies include them. This module imports none of the libraries.
 
+Other results of lxml's queries lead to their document too, such as the strings from `xpath`. They are shared as well, but
+pickled without the document, which lxml cannot pickle.
+
 Stored pickles refer to `_empty_nodes`, `_fill_nodes` and `_lxml_nodes` by name, so these must not be renamed or moved.
 """
 
 from __future__ import annotations
 
+import copy
+import gc
 import operator
 import os
 import sys
@@ -32,6 +37,55 @@ _origins: Final[dict[int, bytes]] = {}
 
 _copies: Final[weakref.WeakValueDictionary[bytes, Any]] = weakref.WeakValueDictionary()
 """The root that was last unpickled, by origin. Any thread may use both tables: a race only costs another copy."""
+
+
+def is_part_of_document(value: Any) -> bool:
+    """Return whether a value is a node or another result of a query whose copy would lose its document."""
+    if has_document(value) or _is_selectolax_node(value):
+        return True
+    element = _element_behind(value) if "lxml.etree" in sys.modules else None
+    return element is not None and not _is_streamed(element)
+
+
+def _is_selectolax_node(value: Any) -> bool:
+    """It cannot be copied, and its `__next__`, which returns its sibling, would make it count as a one-shot iterator."""
+    return type(value).__module__ in ("selectolax.lexbor", "selectolax.parser") and hasattr(value, "parent")
+
+
+def _element_behind(value: Any) -> Any:
+    """Return the lxml element through which a value without a parent node reaches its document, or None."""
+    kind = type(value)
+    if kind.__module__ not in ("lxml.etree", "lxml.html"):
+        return None
+    if is_xpath_string(value):
+        return value.getparent()
+    if is_attribute_view(value):
+        return next(filter(is_node, gc.get_referents(value)), None)  # it has no attribute for its element
+    if is_a(value, "lxml.etree", "_ElementTree"):
+        # The tree of a whole document is copied with all of it.
+        return value.getroot() if has_document(value.getroot()) else None
+    is_beside_root = is_node(value) and (value.getnext() is not None or value.getprevious() is not None)
+    return value if is_beside_root and not is_lxml_root(value) else None
+
+
+def is_xpath_string(value: Any) -> bool:
+    """Return whether a value is a string from lxml's `xpath`, whose `getparent` returns the element that it came from."""
+    return is_a(value, "lxml.etree", "_ElementUnicodeResult")
+
+
+def is_attribute_view(value: Any) -> bool:
+    """Return whether a value is the `attrib` of an lxml element."""
+    return is_a(value, "lxml.etree", "_Attrib")
+
+
+def is_lxml_root(value: Any) -> bool:
+    """Return whether a value is the root element of an lxml document."""
+    return is_a(value, "lxml.etree", "_Element") and value.getroottree().getroot() is value
+
+
+def copy_root(root: Any) -> Any:
+    """Copy an lxml root with its document. Its own `__deepcopy__` drops the doctype and the comments beside it."""
+    return copy.deepcopy(root.getroottree()).getroot()
 
 
 def has_document(value: Any) -> bool:

@@ -40,7 +40,7 @@ from agentflow.introspection.lazy_imports import LAZY_IMPORT, resolve_lazy_impor
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
-from agentflow.serialization.documents import Documents, is_pickled_as_position
+from agentflow.serialization.documents import Documents, is_attribute_view, is_pickled_as_position
 from agentflow.serialization.memo_tokens import memo_token
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
 from agentflow.serialization.numpy_nan import dump_all
@@ -198,6 +198,10 @@ def _pickler() -> Any:
                 return weights
             if is_pickled_as_position(obj):
                 return self.documents.reduce(obj)
+            if is_attribute_view(obj):  # lxml copies it as a dict, but cannot pickle it
+                return dict, (obj.items(),)
+            if type(obj) is types.MethodType and is_attribute_view(obj.__self__):
+                return getattr, (obj.__self__, obj.__name__)  # lxml's own function would crash on that dict
             if issubclass(type(obj), BaseException) and (reduce_exception := _exception_reducer.get()):
                 return reduce_exception(obj)
             if isinstance(obj, type):

@@ -103,6 +103,97 @@ def test_a_whole_document_and_a_node_without_a_parent_are_copied():
         assert CopyContext().copy_all(value) is not value
 
 
+PAGE = '<!DOCTYPE div SYSTEM "offers.dtd"><?style plain?><div><h2 id="a" class="new">Item</h2>,<p>0 EUR</p></div><!--end-->'
+
+QUERIES = {
+    "text": (lambda root: root.xpath("//h2/text()"), lambda text: text.getparent().getnext().text),
+    "tail": (lambda root: root.xpath("text()"), lambda text: (text.is_tail, text.getparent().tag)),
+    "attribute": (lambda root: root.xpath("//@id"), lambda text: (text.attrname, price(text.getparent()))),
+    "computed string": (lambda root: [root.xpath("string(//p)")], lambda text: (text, text.getparent())),
+    "comment": (lambda root: root.xpath("/comment()"), lambda node: node.getprevious().tag),
+    "instruction": (lambda root: root.xpath("/processing-instruction()"), lambda node: node.getnext().tag),
+    "root": (lambda root: root.xpath("/div"), lambda root: etree.tostring(root.getroottree())),
+    "subtree": (lambda root: [etree.ElementTree(root[0])], lambda tree: price(tree.getroot())),
+    "classes": (lambda root: [html.Classes(root[0].attrib)], sorted),
+}
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("kind", QUERIES)
+def test_what_a_query_returns_keeps_its_document_as_an_item_an_argument_and_a_result(cluster, kind):
+    query, read = QUERIES[kind]
+    found = query(etree.fromstring(PAGE)) * 40  # a long list is copied in another way
+    expected = list(map(read, found))
+    assert cluster.map(read, found).result(timeout=SOON) == expected
+    assert (
+        cluster.map(lambda at, found: read(found[at]), range(40), found=found).result(timeout=SOON)
+        == expected
+    )
+    assert list(map(read, cluster.submit(lambda: found).result(timeout=SOON))) == expected
+
+
+def test_a_write_to_the_attributes_of_an_element_edits_the_page(cluster):
+    def mark(attributes):
+        attributes["seen"] = "yes"
+
+    root = etree.fromstring(markup())
+    cluster.map(mark, [heading.attrib for heading in root.iter("h2")]).result(timeout=SOON)
+    assert root.xpath("//@seen") == ["yes"] * 3
+
+
+def test_strings_and_attributes_are_pickled_without_their_document():
+    root = etree.fromstring(PAGE)
+    assert round_trip([root.xpath("//@id"), root[0].attrib]) == [["a"], {"id": "a", "class": "new"}]
+    assert list(round_trip(html.Classes(root[0].attrib))) == ["new"]
+
+
+def test_a_node_of_selectolax_is_not_taken_for_a_one_shot_iterator(cluster):
+    node = pytest.importorskip("selectolax.lexbor").LexborHTMLParser(markup()).css_first("h2")
+    assert (
+        cluster.map(lambda _, node: node.next.text(), range(2), node=node).result(timeout=SOON)
+        == ["0 EUR"] * 2
+    )
+    assert cluster.submit(lambda: node).result(timeout=SOON) is node
+
+
+def titles(step, offers=3):
+    return etree.fromstring(markup(offers, step)).xpath("//h2/text()")
+
+
+def price_beside(title):
+    return title.getparent().getnext().text
+
+
+@pytest.mark.filterwarnings("error")
+def test_the_results_for_a_string_outlast_a_change_elsewhere_in_its_page(cluster, tmp_path):
+    earlier = cluster.map(len, titles(10, offers=400)).wait(SOON)
+    assert cluster.map(len, titles(1, offers=400), reuse=earlier).wait(SOON).frames.attempts().empty
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cached:
+        cached.map(len, titles(10)).result(timeout=SOON)
+        assert cached.map(len, titles(1)).wait(SOON).frames.attempts().empty
+
+
+@pytest.mark.filterwarnings("ignore:.*(reuse|not stored in the cache)")
+def test_they_do_not_if_the_function_goes_from_the_string_to_the_page(cluster, tmp_path):
+    earlier = cluster.map(price_beside, titles(10)).wait(SOON)
+    assert cluster.map(price_beside, titles(1), reuse=earlier).result(timeout=SOON)[1] == "1 EUR"
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cached:
+        for step in (10, 1):
+            assert cached.map(price_beside, titles(step)).result(timeout=SOON)[1] == f"{step} EUR"
+        for step in (20, 2):
+            flow = af.Workflow()
+            flow.map(price_beside, flow.add(titles, step))
+            assert cached.submit(flow).result(timeout=SOON)[1] == f"{step} EUR"
+
+
+def test_the_attributes_of_a_record_of_iterparse_are_copied(tmp_path):
+    (path := tmp_path / "offers.xml").write_text(PAGE)
+    ((_, record),) = etree.iterparse(path, tag="h2")
+    attributes, (text,) = CopyContext().copy_all([record.attrib, record.xpath("text()")])
+    record.clear()
+    assert (attributes["id"], text, text.getparent()) == ("a", "Item", None)
+
+
 def test_a_record_of_iterparse_may_be_cleared_after_its_submission(cluster, gate, tmp_path):
     (path := tmp_path / "offers.xml").write_text(markup())
     runs = []

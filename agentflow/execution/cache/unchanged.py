@@ -21,7 +21,8 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in, has_uniform_arguments
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.calls import WITHOUT_CODE, Fingerprint, Fingerprinter, Mark
+from agentflow.execution.cache.fingerprints.argument_strings import WITHOUT_CODE
+from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Mark
 from agentflow.execution.cache.keys import JOINT, CallDigests, CallKey, combine_digests, number_inputs
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.task_context.task_seeds import seeds_of

@@ -2,6 +2,7 @@
 
 - `calls` makes the fingerprint of a call, from the digests of its data and of its code.
 - `value_hash` hashes data, which `value_parts` takes apart. `configuration` says what counts of a library's client.
+  `argument_strings` finds the strings that lead to other inputs.
 - `code_hash` hashes code with its helpers and globals. `code_origin` tells installed code from the user's.
   `query_variables` finds the globals that its strings name, and `bindings` notices later assignments.
   `autoreload` gives a function that IPython has patched the key of a new import.

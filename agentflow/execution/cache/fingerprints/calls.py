@@ -12,7 +12,6 @@ is hashed on demand. If part of that copy turns out to be shared with other code
 from __future__ import annotations
 
 import functools
-import gc
 import hashlib
 import itertools
 import math
@@ -21,9 +20,14 @@ import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.core.scheduling import Call, MapHandle, TaskHandle
-from agentflow.core.scheduling.argument_search import ATOMS
+from agentflow.core.scheduling import Call
 from agentflow.core.values.value_copies import library_of
+from agentflow.execution.cache.fingerprints.argument_strings import (
+    WITHOUT_CODE,
+    names_getparent,
+    origins_of,
+    strings_in,
+)
 from agentflow.execution.cache.fingerprints.cache_key import (
     ignored_by_task,
     positional_names,
@@ -54,7 +58,6 @@ _SEARCHED_ITEMS: Final = 32
 _SEARCHED_OBJECTS: Final = 512
 """The search for code in a deferred argument visits this many objects, and `_SEARCHED_ITEMS` per container."""
 
-WITHOUT_CODE: Final = ATOMS | {TaskHandle, MapHandle}
 _PYTHON: Final = f"{sys.implementation.name} {sys.version_info[:3]}".encode()
 
 
@@ -377,16 +380,21 @@ class Fingerprinter:
         return [first, *map(self.code_mark, code)]
 
     def _queried(self, code: list[Any], call: Call) -> list[Any] | None:
-        """Return the globals that strings in the arguments refer to; None unless the code evaluates strings."""
-        scopes = [scope for piece in code for scope in self.hash_of(piece).scopes]
-        if not scopes:
+        """Return the globals and documents that strings in the arguments lead to; None if the code follows no strings."""
+        hashes = list(map(self.hash_of, code))
+        scopes = [scope for hashed in hashes for scope in hashed.scopes]
+        reads_parents = names_getparent(fn for hashed in hashes for fn in hashed.functions)
+        if not (scopes or reads_parents):
             return None
         strings: list[str] = []
         for value in _parts(call):
             if id(value) not in self._strings:
-                self._strings[id(value)] = value, _strings_in(value)
+                self._strings[id(value)] = value, strings_in(value)
             strings += self._strings[id(value)][1]
-        return list(variables_named(scopes, strings, counts_extras=self._counts_extras).values())
+        origins = origins_of(strings) if reads_parents else []
+        if not scopes:
+            return origins or None
+        return [*variables_named(scopes, strings, counts_extras=self._counts_extras).values(), *origins]
 
 
 def _parts(call: Call) -> tuple[Any, ...]:
@@ -462,22 +470,3 @@ def _search(value: Any, installed: set[bytes]) -> Iterator[Any]:
             inside = _first(getattr(current, "__dict__", ())) if kind.__dictoffset__ else ()
         if len(waiting) < _SEARCHED_OBJECTS:
             waiting += [part for part in inside if type(part) not in WITHOUT_CODE]
-
-
-def _strings_in(value: Any) -> list[str]:
-    """List the strings in an argument, except those in code, arrays and tables."""
-    strings: list[str] = []
-    seen: set[int] = set()
-    level = [value]
-    while level:
-        strings += [item for item in level if isinstance(item, str)]
-        holders = {
-            id(item): item
-            for item in level
-            if type(item) not in WITHOUT_CODE and id(item) not in seen and not is_code(item)
-            if library_of(type(item)) not in ("numpy", "pandas") and not has_document(item)
-        }
-        seen.update(holders)
-        level = gc.get_referents(*holders.values())
-        level += [key for holder in holders.values() if type(holder) is dict for key in holder]
-    return strings

@@ -46,7 +46,7 @@ from agentflow.execution.cache.fingerprints.value_parts import (
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import SCALARS
 from agentflow.objects.copying import CopyContext
-from agentflow.serialization.documents import has_document, path_to, root_of
+from agentflow.serialization.documents import has_document, is_xpath_string, path_to, root_of
 
 _HANDLES: Final = (TaskHandle, MapHandle)
 _TEXTS: Final = frozenset({str, bytes})
@@ -437,7 +437,8 @@ class ArgumentHash(ValueHash):
             self.write(b"member")
             self.add((type(value), value._name_, value._value_))
         else:
-            if id(value) not in self.seen and has_identity(value):
+            # A string from `xpath` is shared with the task, but its text cannot change.
+            if id(value) not in self.seen and has_identity(value) and not is_xpath_string(value):
                 self._objects.append(value)
             self.add_object(value)
 
