@@ -71,6 +71,8 @@ class Instruction(NamedTuple):
     span: Span | None = None
     operator: str = ""
     """That of a binary operation, such as "-"."""
+    offset: int = 0
+    """Its place in the bytecode. A jump has that of its target as its `argval`."""
 
 
 def instructions(code: CodeType) -> list[Instruction]:
@@ -90,7 +92,9 @@ def instructions(code: CodeType) -> list[Instruction]:
             span = None if at and step.opcode in _VARIABLE_OPCODES else span_of(step)
             loads = step.opcode in _VARIABLE_OPCODES and "LOAD" in name
             is_jump, operator = step.opcode in _JUMPS, step.argrepr if name == "BINARY_OP" else ""
-            found.append(Instruction(name, value, effect, line, loads, is_jump, is_target, span, operator))
+            found.append(
+                Instruction(name, value, effect, line, loads, is_jump, is_target, span, operator, step.offset)
+            )
             is_target = False
     return found
 

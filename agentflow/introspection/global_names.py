@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import itertools
 import re
 import types
 from collections.abc import Iterable
@@ -50,6 +51,26 @@ def reassigned_attributes(code: types.CodeType) -> frozenset[str]:
     """Return those of the `assigned_attributes` that code also reads."""
     read = (step.argval for step in all_instructions(code) if step.opname == "LOAD_ATTR")
     return assigned_attributes(code).intersection(read)
+
+
+@functools.lru_cache(maxsize=256)
+def members_read(code: types.CodeType) -> frozenset[str]:
+    """Return the attributes and literal keys that code reads, on whatever objects, also in its inner functions.
+
+    Examples
+    --------
+    >>> sorted(members_read((lambda job: {"a": job.b, "c": job["d"], "e": job.get("f", 0)}).__code__))
+    ['b', 'd', 'f', 'get']
+    """
+    names = set()
+    for before, step in itertools.pairwise(all_instructions(code)):
+        if step.opname == "LOAD_ATTR":
+            names.add(step.argval)
+        elif step.opname == "BINARY_SUBSCR" and before.opname == "LOAD_CONST":
+            names.add(before.argval)
+        elif step.opname == "LOAD_CONST" and (before.opname, before.argval) == ("LOAD_ATTR", "get"):
+            names.add(step.argval)
+    return frozenset(name for name in names if type(name) is str)
 
 
 def attribute_names(code: types.CodeType) -> set[str]:

@@ -11,17 +11,17 @@ from typing import Final, NamedTuple
 from agentflow.introspection.bytecode import Instruction, instructions, nested_code
 from agentflow.introspection.code_reading import FRAME_READERS
 
-_ASSIGNMENT: Final = "[]="
+ASSIGNMENT: Final = "[]="
 _IN_PLACE_OPERATOR: Final = "+="
-_IN_PLACE_METHOD: Final = "inplace=True"
-FRAME_WRITES: Final = frozenset({_ASSIGNMENT, _IN_PLACE_OPERATOR, _IN_PLACE_METHOD, "insert", "update"})
+IN_PLACE_METHOD: Final = "inplace=True"
+FRAME_WRITES: Final = frozenset({ASSIGNMENT, _IN_PLACE_OPERATOR, IN_PLACE_METHOD, "insert", "update"})
 WRITES: Final = FRAME_WRITES | {
     *("add", "append", "appendleft", "extend", "put", "setdefault", "write"),
     *("clear", "discard", "fill", "reverse", "sort"),
 }
 """The operations and methods that change their object. The keys of the cache have their own list, which cannot change."""
 
-_INDEXERS: Final = frozenset({"at", "iat", "iloc", "loc"})
+INDEXERS: Final = frozenset({"at", "iat", "iloc", "loc"})
 _FIRST_IN_PLACE_OPERATOR: Final = 13
 """The argument of `BINARY_OP` for `+=`. The other augmented assignments follow it."""
 
@@ -42,7 +42,7 @@ def written_only(code: CodeType) -> dict[str, set[Write]]:
     writes = {name: set[Write]() for name in parameters if name not in code.co_cellvars}
     steps = instructions(code)
     for at, step in enumerate(steps):
-        if step.opname == "STORE_FAST" and not _is_in_place_operator(steps[at - 1]):
+        if step.opname == "STORE_FAST" and not is_in_place_operator(steps[at - 1]):
             writes.pop(step.argval, None)  # the name stands for another object from here on
         elif step.loads_variable and step.argval in writes:
             if (write := _write_in(steps[at + 1 :])) is None:
@@ -85,12 +85,12 @@ def _write_in(steps: Sequence[Instruction]) -> Write | None:
         place = step.opname, above
         is_augmented = place == ("COPY", 1) and step.argval == 2
         if is_augmented or place in (("STORE_SUBSCR", 1), ("STORE_SLICE", 2)):
-            return Write(_ASSIGNMENT, is_nested)
-        if above == 1 and _is_in_place_operator(step):
+            return Write(ASSIGNMENT, is_nested)
+        if above == 1 and is_in_place_operator(step):
             return Write(_IN_PLACE_OPERATOR, is_nested)
         if place == ("LOAD_ATTR", 0):
-            if step.argval not in _INDEXERS:
-                method = _IN_PLACE_METHOD if _is_in_place_call(steps[at:]) else step.argval
+            if step.argval not in INDEXERS:
+                method = IN_PLACE_METHOD if is_in_place_call(steps[at:]) else step.argval
                 return Write(method, is_nested) if method in WRITES else None
         elif place == ("BINARY_SUBSCR", 1):
             above, is_nested = 0, True
@@ -101,11 +101,12 @@ def _write_in(steps: Sequence[Instruction]) -> Write | None:
     return None
 
 
-def _is_in_place_operator(step: Instruction) -> bool:
+def is_in_place_operator(step: Instruction) -> bool:
+    """Return whether an instruction is the operator of an augmented assignment."""
     return step.opname == "BINARY_OP" and step.argval >= _FIRST_IN_PLACE_OPERATOR
 
 
-def _is_in_place_call(steps: Sequence[Instruction]) -> bool:
+def is_in_place_call(steps: Sequence[Instruction]) -> bool:
     """Return whether these instructions begin with a statement that calls a method, and ends in `inplace=True`."""
     ends = ("CALL", "PRECALL", "STORE", "POP", "RETURN")
     method, *arguments = itertools.takewhile(lambda step: not step.opname.startswith(ends), steps)

@@ -37,13 +37,13 @@ __all__ = [
     "nothing_called",
     "outcome",
     "put_on_dask",
+    "refused",
     "rows_of",
     "settle",
     "show",
     "show_intermediate",
     "show_some",
     "unordered",
-    "warns",
 ]
 
 PATIENT = {
@@ -147,12 +147,14 @@ def error_of(text):
 
 
 @contextlib.contextmanager
-def warns(text):
-    """Require that the block causes a warning with this text."""
-    yield
-    others = [each for each in trial.warned if text not in str(each.message)]
-    require(trial.is_oracle or others != trial.warned, "missing warning", f"no warning says {text!r}")
-    trial.warned[:] = others
+def refused(text):
+    """Require that the cluster refuses the submission in the block with this text. The loop accepts it."""
+    try:
+        yield
+    except af.InvalidConfig as error:
+        require(text in str(error), "wrong refusal", f"{error} does not say {text!r}")
+    else:
+        require(trial.is_oracle, "missing refusal", f"no error says {text!r}")
 
 
 @contextlib.contextmanager

@@ -317,7 +317,8 @@ def lookup_table(w):
 def lost_write(w):
     name = w.name("record")
     call = w.pick(f"submit({name}, 1, {{}})", f"map({name}, range(3), y={{}})")
-    yield f"def {name}(x, y):\n    y[x] = x\nwith warns('{name} writes to its argument'):\n    cluster.{call}.wait()"
+    value = w.pick("x", "len(y)")
+    yield f"def {name}(x, y):\n    y[x] = {value}\nwith refused('{name}() writes to its argument'):\n    cluster.{call}.wait()"
 
 
 @scene(0.5)

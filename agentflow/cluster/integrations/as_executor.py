@@ -37,6 +37,7 @@ from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.engines.dask_tasks import DaskData, batch_execute_tasks
 from agentflow.execution.global_state.hooks import lend_turn_for
 from agentflow.execution.submission.batches import InBatches, as_yielded
+from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.slot_lending import level_here
@@ -141,7 +142,7 @@ class ClusterExecutor(Executor):
         self._fork_guard.check()
         if getattr(fn, "__module__", None) == "dask.local" and name_of(fn) == batch_execute_tasks.__name__:
             fn, args = batch_execute_tasks, (fn, DaskData(*args))
-        self._runs.lost_writes.check(Call(fn, args, kwargs))  # here, since another thread submits it
+        refuse_lost_writes([Call(fn, args, kwargs)])  # here, since another thread submits it
         if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = interrupt_safe_future()

@@ -93,7 +93,7 @@ from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
 from agentflow.execution.submission.definitions import Definitions, definitions_in
-from agentflow.execution.submission.lost_writes import LostWrites
+from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
@@ -159,7 +159,6 @@ class RunManager:
         self._spare = SpareResults()
         self._failing: weakref.WeakKeyDictionary[Repeats, FailingJob] = weakref.WeakKeyDictionary()
         """For each job of several runs. Its `Repeats` identifies it."""
-        self.lost_writes = LostWrites()
         self._draws = Draws(backend)
         self._shared_globals = SharedGlobals(
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
@@ -284,6 +283,7 @@ class RunManager:
         # This warning comes before the others, so that it also appears if the placement is refused.
         if flow.asks_for_cache and self.cache is None and request.reuse is None:
             warn_of_no_cache()
+        refuse_lost_writes(table.calls)
         command = self._choose_placements(command, table)
         self._draws.keep_apart(
             flow, command, table, found.sources, is_part_of_job=request.failing is not None
@@ -449,7 +449,6 @@ class RunManager:
 
     def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> GlobalsWatch | None:
         """Warn of the mistakes that show in the calls. Return the watch for those that show only while they run."""
-        self.lost_writes.check_all(table.calls)
         if any(options.cap for options in command.options):
             self._shortage.check(command)
         if self.backend.sends_functions():

@@ -5,6 +5,6 @@
 - For `batch_size=`, `joint_options` tells the masters which tasks may share a call, and `joint_calls` makes that call.
 - `stored_flow` and `shared_values` store a run for other processes. `definitions` finds redefined functions, for a retry.
 - `shared_generators` finds the random generators of which several calls get copies.
-- Two modules warn of results that would differ from a loop's: `lost_writes`, and `shared_globals`
-  with `program_seeds` and `settings_dicts`.
+- `lost_writes` refuses a function that writes its results into a copied argument.
+- `shared_globals` warns of results that would differ from a loop's, with `program_seeds` and `settings_dicts`.
 """

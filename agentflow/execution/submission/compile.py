@@ -47,6 +47,7 @@ from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.joint_options import with_joints
+from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.shared_generators import (
     EarlierRuns,
     Readers,
@@ -622,6 +623,7 @@ def compile_growth(
             f"{flow.name!r} takes values of another run, which only a submitted workflow can", field="flow"
         )
     graph, table = split_workflow(flow)
+    refuse_lost_writes(table.calls)
     # These know tasks by their positions in the other workflow.
     table.settings = _with_seeds(settings._replace(seeds=None, watch=None, shared_draws=None), flow, table)
     arguments, table.with_generators = table.with_generators, []

@@ -1,88 +1,118 @@
-"""Warns of a call that returns its results through an argument, as code for a loop or a thread pool may do.
+"""Refuses a call that returns its results through an argument, as code for a loop or a thread pool may do.
 
-A task gets a copy of its arguments. A parameter is reported only if the function does nothing with it but write to it,
-so that the writes certainly have no effect.
+A task gets a copy of its arguments, so such a write is lost. That is certain in two cases: the function does nothing with a
+parameter but write to it, or it returns nothing and does not read what it has stored. In both, the argument must be one
+that is copied, and whose writes have no effect of their own.
+
+The calls of joblib and Dask are not examined, since neither library promises that a write to an argument arrives.
 """
 
 from __future__ import annotations
 
 import functools
-import threading
-import weakref
-from collections.abc import Sequence
+import inspect
+import sys
+import traceback
+from collections.abc import Iterable, Sequence
 from types import FunctionType, MethodType
 from typing import Any
 
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.errors.suspect_results import warn_of_results
+from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.worker.lazy_arguments import is_named_in_text
+from agentflow.introspection.global_names import members_read
 from agentflow.introspection.parameter_writes import written_only
-from agentflow.objects.container_writes import change_container
+from agentflow.introspection.unread_stores import UnreadStore, unread_stores
+from agentflow.objects.container_writes import change_container, change_only_a_copy
 from agentflow.objects.copying import CopyContext
 
 
-class LostWrites:
-    """Warns once of each function that is submitted to a cluster. Any thread may submit; `_lock` guards `_reported`."""
-
-    def __init__(self) -> None:
-        self._lock = threading.RLock()
-        self._reported: weakref.WeakSet[FunctionType] = weakref.WeakSet()
-
-    def check_all(self, calls: Sequence[Call | None]) -> None:
-        """Check one call of each function of a workflow."""
-        if type(calls) is CallColumns:  # they have the same function
-            calls = calls[:1]
-        for call in {id(call.fn): call for call in calls if call is not None}.values():
-            self.check(call)
-
-    def check(self, call: Call) -> None:
-        """Warn if the function only writes to one of its arguments."""
-        call = _unwrapped(call)
-        fn = call.fn
-        if type(fn) is not FunctionType or not written_only(fn.__code__):
-            return
-        with self._lock:
-            if fn not in self._reported and (name := _lost_parameter(fn, call)) is not None:
-                warn_of_results(
-                    f"{fn.__name__} writes to its argument {name!r}, but each call gets a copy, so yours will not "
-                    "change; return the value instead, and read it with result()"
-                )
-                self._reported.add(fn)
+def refuse_lost_writes(calls: Sequence[Call | None]) -> None:
+    """Raise `InvalidConfig` if nothing can read what a function writes to its argument. One call of each is examined."""
+    if type(calls) is CallColumns:  # they have the same function
+        calls = calls[:1]
+    for call in {id(call.fn): call for call in calls if call is not None}.values():
+        _check(_unwrapped(call))
 
 
 def _unwrapped(call: Call) -> Call:
-    """Return the call that the user's function receives."""
+    """Return the call that the user's function receives. Threads share the object of a method, so None stands for it."""
     while True:
         fn = call.fn
+        if type(fn) is FunctionType:
+            return call
         if isinstance(fn, Wrapper):
             call = fn.inner_call(call)
         elif type(fn) is functools.partial:
             call = Call(fn.func, (*fn.args, *call.args), fn.keywords | call.kwargs)
         elif type(fn) is MethodType:
-            call = Call(fn.__func__, (None, *call.args), call.kwargs)  # threads share the object
+            call = Call(fn.__func__, (None, *call.args), call.kwargs)
+        elif type(method := inspect.getattr_static(type(fn), "__call__", None)) is FunctionType:
+            call = Call(method, (None, *call.args), call.kwargs)
         else:
             return call
 
 
-def _lost_parameter(fn: FunctionType, call: Call) -> str | None:
-    """Return the name of a parameter whose changes nothing can see."""
-    code, arguments = fn.__code__, [*call.args, *call.kwargs.values()]
-    positions = dict(zip(code.co_varnames[: code.co_argcount], range(len(call.args)), strict=False))
-    positions.update({name: at for at, name in enumerate(call.kwargs, len(call.args))})
-    for name, writes in written_only(code).items():
-        if name in positions and not is_named_in_text(fn, name):
-            others = arguments.copy()
-            value = others.pop(positions[name])
-            if change_container(writes, value) and not _is_part_of(value, others):
-                return name
-    return None
+def _check(call: Call) -> None:
+    fn = call.fn
+    if type(fn) is not FunctionType:
+        return
+    code = fn.__code__
+    written, unread = written_only(code), unread_stores(code)
+    if not (written or unread):
+        return
+    arguments = dict(zip(code.co_varnames[: code.co_argcount], call.args, strict=False)) | call.kwargs
+    for each in unread:
+        name = each.store.owner.parameter
+        if name in arguments and not is_named_in_text(fn, name) and _is_lost(each, arguments):
+            raise _refusal(fn, name, f" in line {each.store.line}")
+    for name, writes in written.items():
+        if name not in arguments or is_named_in_text(fn, name):
+            continue
+        others = [*call.args[code.co_argcount :], *(arguments[other] for other in arguments.keys() - {name})]
+        if change_container(writes, arguments[name]) and not _have_common_part(arguments[name], others):
+            raise _refusal(fn, name, "")
 
 
-def _is_part_of(value: Any, others: list[Any]) -> bool:
-    """Return whether a call can reach its copy of a value through its other arguments too."""
+def _is_lost(unread: UnreadStore, arguments: dict[str, Any]) -> bool:
+    """Return whether a store changes only the call's copy, and so differs from that of a loop."""
+    value = arguments[unread.store.owner.parameter]
+    # A program that never looks at a mark has no wrong result.
+    if unread.is_mark and not _is_read_by_caller(unread.store.name):
+        return False
+    others = [arguments.get(name) for name in unread.later_parameters]
+    return change_only_a_copy(unread.beside, value) and not _have_common_part(value, others)
+
+
+def _is_read_by_caller(name: str | None) -> bool:
+    """Return whether the user's code that is submitting, such as a script or a cell, reads a key or an attribute."""
+    frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+    return any(
+        name in members_read(frame.f_code) for frame in frames if is_local(frame.f_globals.get("__name__"))
+    )
+
+
+def _have_common_part(value: Any, others: Iterable[Any]) -> bool:
+    """Return whether a call can reach its copy of a value, or of a part of it, through its other arguments too."""
+    return bool(copied := _copied_in(list(others))) and not copied.isdisjoint(_copied_in([value]))
+
+
+def _copied_in(values: list[Any]) -> set[int]:
+    """Return the ids of the parts of some values that a task gets copies of."""
     context = CopyContext()
     context.one_shots = []
-    context.copy_all(others)
-    return id(value) in context.memo
+    for value in values:
+        context.copy_all(value)
+    return {at for at, copied in context.memo.items() if id(copied) != at}
+
+
+def _refusal(fn: FunctionType, name: str, place: str) -> InvalidConfig:
+    return InvalidConfig(
+        f"{fn.__name__}() writes to its argument {name!r}{place}, but each call gets a copy, so yours would not change. "
+        f"End the function with `return {name}`, and take the changed values from run.result(); or delete the write, if "
+        "nothing needs it",
+        field="fn",
+    )
