@@ -9,7 +9,7 @@ import inspect
 import sys
 from collections.abc import Iterator, Mapping
 from types import CodeType, FrameType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow.introspection.bytecode import all_instructions, instructions, nested_code
 
@@ -91,3 +91,37 @@ def referenced_values(
         else:
             value = None
         is_importing = operation.startswith("IMPORT_")
+
+
+class ForwardedCall(NamedTuple):
+    """A call of a global or a closure's variable. Each argument is the name of a local variable, or None."""
+
+    callee: str
+    args: list[str | None]
+    kwargs: dict[str, str | None]
+
+
+@functools.lru_cache(maxsize=256)
+def forwarded_call(code: CodeType) -> ForwardedCall | None:
+    """Return the call that is all that some code does, if its arguments are variables and constants.
+
+    Examples
+    --------
+    >>> forwarded_call((lambda row: add_tax(row, 2, rate=RATE)).__code__)
+    ForwardedCall(callee='add_tax', args=['row', None], kwargs={'rate': None})
+    """
+    ignored = ("RESUME", "COPY_FREE_VARS", "PUSH_NULL", "PRECALL")
+    steps = [step for step in _instructions(code) if step.opname not in ignored]
+    if len(steps) < 4 or steps[0].opname not in ("LOAD_GLOBAL", "LOAD_DEREF"):
+        return None
+    callee, *loads, call, last = steps
+    if call.opname not in ("CALL", "CALL_KW") or last.opname != "RETURN_VALUE":
+        return None
+    keywords = loads.pop().argval if call.opname == "CALL_KW" or loads[-1].opname == "KW_NAMES" else ()
+    if not {step.opname for step in loads} <= {"LOAD_FAST", "LOAD_CONST", "LOAD_GLOBAL", "LOAD_DEREF"}:
+        return None
+    names = [step.argval if step.opname == "LOAD_FAST" else None for step in loads]
+    positional = len(names) - len(keywords)
+    return ForwardedCall(
+        callee.argval, names[:positional], dict(zip(keywords, names[positional:], strict=True))
+    )

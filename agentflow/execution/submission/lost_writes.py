@@ -13,7 +13,7 @@ import functools
 import inspect
 import sys
 import traceback
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from types import FunctionType, MethodType
 from typing import Any
 
@@ -25,6 +25,8 @@ from agentflow.execution.submission.arguments import Wrapper
 from agentflow.execution.worker.lazy_arguments import is_named_in_text
 from agentflow.introspection.global_names import members_read
 from agentflow.introspection.parameter_writes import written_only
+from agentflow.introspection.queries import forwarded_call
+from agentflow.introspection.reach import cells_of
 from agentflow.introspection.unread_stores import UnreadStore, unread_stores
 from agentflow.objects.container_writes import change_container, change_only_a_copy
 from agentflow.objects.copying import CopyContext
@@ -35,7 +37,7 @@ def refuse_lost_writes(calls: Sequence[Call | None]) -> None:
     if type(calls) is CallColumns:  # they have the same function
         calls = calls[:1]
     for call in {id(call.fn): call for call in calls if call is not None}.values():
-        _check(_unwrapped(call))
+        _check(_forwarded(_unwrapped(call)))
 
 
 def _unwrapped(call: Call) -> Call:
@@ -56,6 +58,24 @@ def _unwrapped(call: Call) -> Call:
             return call
 
 
+def _forwarded(call: Call) -> Call:
+    """Return the call that a function such as `lambda row: add_tax(row, rate)` makes, or else the call itself."""
+    fn = call.fn
+    if type(fn) is not FunctionType or (inner := forwarded_call(fn.__code__)) is None:
+        return call
+    callee = cells_of(fn).get(inner.callee, fn.__globals__.get(inner.callee))
+    # What is not an argument is not copied, and None stands for it.
+    given = _by_parameter(fn, call)
+    args = tuple(given.get(name) if name else None for name in inner.args)
+    kwargs = {keyword: given.get(name) if name else None for keyword, name in inner.kwargs.items()}
+    return Call(callee, args, kwargs) if type(callee) is FunctionType else call
+
+
+def _by_parameter(fn: FunctionType, call: Call) -> dict[str, Any]:
+    code = fn.__code__
+    return dict(zip(code.co_varnames[: code.co_argcount], call.args, strict=False)) | call.kwargs
+
+
 def _check(call: Call) -> None:
     fn = call.fn
     if type(fn) is not FunctionType:
@@ -64,7 +84,7 @@ def _check(call: Call) -> None:
     written, unread = written_only(code), unread_stores(code)
     if not (written or unread):
         return
-    arguments = dict(zip(code.co_varnames[: code.co_argcount], call.args, strict=False)) | call.kwargs
+    arguments = _by_parameter(fn, call)
     for each in unread:
         name = each.store.owner.parameter
         if name in arguments and not is_named_in_text(fn, name) and _is_lost(each, arguments):
@@ -95,18 +115,21 @@ def _is_read_by_caller(name: str | None) -> bool:
     )
 
 
-def _have_common_part(value: Any, others: Iterable[Any]) -> bool:
+def _have_common_part(value: Any, others: list[Any]) -> bool:
     """Return whether a call can reach its copy of a value, or of a part of it, through its other arguments too."""
-    return bool(copied := _copied_in(list(others))) and not copied.isdisjoint(_copied_in([value]))
+    if not others:
+        return False
+    # Both contexts exist at once, so that the ids of their temporary objects differ.
+    own, rest = _copied([value]), _copied(others)
+    return any(at in own.memo and id(copied) != at for at, copied in rest.memo.items())
 
 
-def _copied_in(values: list[Any]) -> set[int]:
-    """Return the ids of the parts of some values that a task gets copies of."""
+def _copied(values: list[Any]) -> CopyContext:
     context = CopyContext()
     context.one_shots = []
     for value in values:
         context.copy_all(value)
-    return {at for at, copied in context.memo.items() if id(copied) != at}
+    return context
 
 
 def _refusal(fn: FunctionType, name: str, place: str) -> InvalidConfig:

@@ -69,6 +69,7 @@ def in_stream(cluster, fn):
 WAYS = {
     "submit": lambda cluster, fn: [cluster.submit(fn, n, {}).result() for n in range(2)],
     "partial": lambda cluster, fn: cluster.map(functools.partial(fn, out={}), [1, 2]).result(),
+    "lambda": lambda cluster, fn: cluster.map(lambda row: fn(1, out=row), [{}]).result(),
     "map": lambda cluster, fn: cluster.map(fn, [1, 2], out={}).result(),
     "zipped chunks": lambda cluster, fn: cluster.map(fn, [1, 2], [{}, {}], chunksize=2).result(),
     "columns": lambda cluster, fn: cluster.apply(fn, af.grid(n=[1, 2]), out={}).result(),
@@ -89,6 +90,12 @@ def test_every_way_to_submit_refuses_before_a_run_exists(live, way):
     ):
         WAYS[way](live, record)
     assert set(live.runs) <= before
+
+
+def test_a_lambda_may_pass_on_a_variable_of_the_program(live):
+    out = [0, 0]
+    live.map(lambda at: assign(out, at), [0, 1]).result()
+    assert out == [1, 1]
 
 
 def test_a_workflow_that_a_task_returns_is_refused_too(live):
