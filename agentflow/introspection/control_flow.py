@@ -15,7 +15,17 @@ from agentflow.introspection.bytecode import Instruction
 WITH_ENTRIES: Final = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
 
 _NO_FALL_THROUGH: Final = ("RETURN_VALUE", "RAISE_VARARGS", "RERAISE", "JUMP_FORWARD", "JUMP_BACKWARD")
-_STATEMENT_ENDS: Final = ("STORE", "POP", "RETURN", "RESUME", "JUMP", "FOR_ITER", "NOP", *WITH_ENTRIES)
+_STATEMENT_ENDS: Final = (
+    "STORE",
+    "POP",
+    "RETURN",
+    "RESUME",
+    "JUMP",
+    "FOR_ITER",
+    "NOP",
+    "NOT_TAKEN",
+    *WITH_ENTRIES,
+)
 
 
 def position_at(steps: Sequence[Instruction], offset: int) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
-from agentflow.introspection.bytecode import all_instructions, instructions, nested_code
+from agentflow.introspection.bytecode import Instruction, all_instructions, instructions, nested_code
 
 _LASTING_STORES: Final = frozenset({"STORE_GLOBAL", "STORE_ATTR", "STORE_SUBSCR"})
 _instructions: Final = functools.lru_cache(maxsize=1024)(instructions)
@@ -66,13 +66,13 @@ def mentioned_and_stored(code: CodeType) -> tuple[frozenset[str], frozenset[str]
 
 def referenced_values(
     code: CodeType, module: Mapping[str, Any], variables: Mapping[str, Any]
-) -> Iterator[tuple[int, Any]]:
-    """Yield the line and the value of each variable and attribute that a code object reads."""
+) -> Iterator[tuple[Instruction, Any]]:
+    """Yield the instruction and the value of each variable and attribute that a code object reads."""
     imported: dict[str, Any] = {}
     source = value = None
     is_importing = False
     for step in _instructions(code):
-        line, operation, name = step.line, step.opname, step.argval
+        operation, name = step.opname, step.argval
         if operation == "IMPORT_NAME":
             source = value = sys.modules.get(name)
         elif operation == "IMPORT_FROM":
@@ -81,13 +81,13 @@ def referenced_values(
             imported[name] = value
         elif operation == "LOAD_GLOBAL":
             value = module.get(name, vars(builtins).get(name))
-            yield line, value
+            yield step, value
         elif operation.startswith(("LOAD_FAST", "LOAD_DEREF")):
             value = imported.get(name, variables.get(name))
-            yield line, value
+            yield step, value
         elif operation == "LOAD_ATTR" and value is not None:
             value = inspect.getattr_static(value, name, None)
-            yield line, value
+            yield step, value
         else:
             value = None
         is_importing = operation.startswith("IMPORT_")

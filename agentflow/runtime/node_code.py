@@ -111,8 +111,8 @@ def waits_in(code: CodeType, module: Mapping[str, Any], variables: Mapping[str, 
     {1: 'time.sleep'}
     """
     return {
-        line: name
-        for line, value in referenced_values(code, module, variables)
+        step.line: name
+        for step, value in referenced_values(code, module, variables)
         if (name := _name_of_wait(value))
     }
 

@@ -11,6 +11,7 @@ import threading
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
+from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -92,7 +93,7 @@ from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
-from agentflow.execution.submission.definitions import Definitions, definitions_in
+from agentflow.execution.submission.definitions import definitions_of, functions_in
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
 from agentflow.execution.task_context.caller_settings import CallerSettings
@@ -103,6 +104,7 @@ from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import level_here
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.introspection.cells import variable_of
+from agentflow.introspection.reach import walk
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
@@ -288,12 +290,13 @@ class RunManager:
         self._draws.keep_apart(
             flow, command, table, found.sources, is_part_of_job=request.failing is not None
         )
-        watch = self._warn_of_mistakes(command, table)
+        self._warn_of_mistakes(command, table)
+        watch = self._watch(request, code, command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
         progress.marks = code.marks
-        progress.definitions = code.definitions
+        progress.definitions = definitions_of(code.functions)
         progress.placements = table.placements
         progress.watch = watch
         progress.failing = request.failing
@@ -332,7 +335,8 @@ class RunManager:
         if is_observed:
             self.observe()
         hints = hints_of_flow(flow, fingerprinter) if is_observed or has_reuse else None
-        return _Code(marks, definitions_in(filter(callable, fingerprinter.hashed_code())), hints, unobserved)
+        functions = functions_in(filter(callable, fingerprinter.hashed_code()))
+        return _Code(marks, functions, hints, unobserved)
 
     def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
         """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
@@ -375,6 +379,8 @@ class RunManager:
             hint = f"; write reuse=cluster.attach({run!r})" if is_run_id else ""
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
         progress_of(run).note_outcome_read()
+        if self.why_mixed(progress_of(run)):
+            return Reusable()
         kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
         tables = self._read_current(
             run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), request.timeout
@@ -447,15 +453,21 @@ class RunManager:
 
     # --- Submitting: warning --------------------------------------------------------------------------------
 
-    def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> GlobalsWatch | None:
-        """Warn of the mistakes that show in the calls. Return the watch for those that show only while they run."""
+    def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> None:
+        """Warn of the mistakes that show in the calls."""
         if any(options.cap for options in command.options):
             self._shortage.check(command)
         if self.backend.sends_functions():
             _note_changed_variables(command, table)
+
+    def _watch(
+        self, request: _Request, code: _Code, command: SubmitRun, table: CallTable
+    ) -> GlobalsWatch | None:
+        """Return the watch for the mistakes that show only while the calls run."""
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None
-        return self._shared_globals.watch(command, table)
+        is_users_submission = request.observes and request.tick is None
+        return self._shared_globals.watch(command, table, code.functions, may_fail=is_users_submission)
 
     # --- Submitting: sending --------------------------------------------------------------------------------
 
@@ -660,6 +672,8 @@ class RunManager:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
         progress = progress_of(run)
         self.check_can_run_again(progress)
+        if why := self.why_mixed(progress):
+            raise InvalidConfig(f"a retry cannot correct {run.id}: {why}", field="run")
         note_retry(progress.marks, progress.flow)
         has_work = bool(tasks) or everything or not progress.ok
         self._revise(progress, RetryRun(run.id, tasks, everything), has_work=has_work)
@@ -905,6 +919,16 @@ class RunManager:
             f"runs are kept. {retry}. A run that you hold keeps its values, and Cluster(keep_bytes=...) raises the limit"
         )
 
+    def why_mixed(self, run: RunProgress) -> str:
+        """Explain why some results of a run, or of one whose results it takes, are wrong; empty without evidence of that."""
+        if not self._shared_globals.assignments.has_exposed_results:
+            return ""
+
+        def sources_of(each: RunProgress) -> Iterator[RunProgress]:
+            return filter(None, (self.registry.progress(output.run) for output in each.flow.sources.values()))
+
+        return next(filter(None, (each.why_mixed() for each in walk([run], sources_of, id))), "")
+
     def why_no_retry(self, run: RunId) -> str:
         """Explain why a run cannot be retried, and what to do instead; empty if it can."""
         return "" if run in self.registry else "the run was released; submit the workflow again"
@@ -932,7 +956,7 @@ class _Code(NamedTuple):
 
     marks: CodeMarks
     """The hashes by which `reuse=` and `retry` recognize unchanged code."""
-    definitions: Definitions
+    functions: list[FunctionType]
     """The user's functions as they were submitted, by which a later redefinition is recognized."""
     hints: RunHints | None
     """What the calls may read, such as files or a clock. Only a run that is observed or has `reuse=` needs them."""

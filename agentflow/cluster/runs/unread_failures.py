@@ -57,7 +57,8 @@ def unread_error(manager: _Manager, runs: Iterable[RunProgress]) -> TaskFailed |
         return None
     for run in failed:
         run.note_outcome_read()
-    error = TaskErrors(manager, failed[0]).of_failed(_first_failure(failed[0]))
+    first = failed[0]
+    error = _mixed_error(first) or TaskErrors(manager, first).of_failed(_first_failure(first))
     error.add_note(_why_raised(failed))
     return error
 
@@ -67,17 +68,27 @@ def error_to_keep(runs: Iterable[RunProgress]) -> TaskFailed | None:
     run = next((run for run in runs if _must_be_raised(run) and not run.is_given_up), None)
     if run is None:
         return None
+    error = _mixed_error(run) or _detached_error(run)
+    error.add_note(_why_raised([run]))
+    return error
+
+
+def _detached_error(run: RunProgress) -> TaskFailed:
     at = _first_failure(run)
     failure = run.errors[at]
-    error = TaskFailed(
+    return TaskFailed(
         f"{run.ids[at]!r} of {run.id} failed: {reason_of(failure)}\n\n{failure.report.traceback}".rstrip(),
         task=run.ids[at],
         attempt=failure.attempt,
         worker=failure.worker,
         traceback=failure.report.traceback,
     )
-    error.add_note(_why_raised([run]))
-    return error
+
+
+def _mixed_error(run: RunProgress) -> TaskFailed | None:
+    """Return the error of a run whose calls have completed with the wrong value of a variable."""
+    why = run.why_mixed()
+    return TaskFailed(f"{run.id} may have wrong results: {why}") if why else None
 
 
 def _has_ended(run: RunProgress) -> bool:
@@ -141,12 +152,12 @@ class _CellWatch:
 
 def report_unread(runs: Iterable[RunProgress]) -> None:
     """Warn of the failures in these runs, which nobody will read any more."""
-    failed = [run for run in runs if _has_unread_failure(run)]
+    failed = [run for run in runs if _has_unread_failure(run) and not _is_left_behind(run)]
     if failed:
         _log.warning(
             "agentflow: %s failed, and the program never read the error; run.result() raises it. The first was %s",
             _count_failures(failed),
-            reason_of(failed[0].errors.get(_first_failure(failed[0]))),
+            failed[0].why_mixed() or reason_of(failed[0].errors.get(_first_failure(failed[0]))),
         )
 
 
@@ -176,7 +187,15 @@ class _Report:
 def _has_unread_failure(run: RunProgress) -> bool:
     caller = run.caller
     is_handled = caller.has_seen_failure or caller.has_cancelled or caller.has_passed_on
-    return not is_handled and caller.is_owner and bool(run.errors) and _first_failure(run) >= 0
+    if is_handled or not caller.is_owner:
+        return False
+    return bool(run.why_mixed()) or (bool(run.errors) and _first_failure(run) >= 0)
+
+
+def _is_left_behind(run: RunProgress) -> bool:
+    """Return whether the program stopped reading a run, and went on to submit its function with another variable."""
+    watch = run.watch
+    return run.is_given_up and watch is not None and watch.variables.has_failed_call
 
 
 def _first_failure(run: RunProgress) -> int:
@@ -190,4 +209,4 @@ def _first_failure(run: RunProgress) -> int:
 
 def _count_failures(runs: list[RunProgress]) -> str:
     count = sum(run.states.count(StateCode.FAILED) for run in runs)
-    return f"{plural(count, 'task')} of {names_of(runs)}"
+    return f"{plural(count, 'task')} of {names_of(runs)}" if count else names_of(runs)

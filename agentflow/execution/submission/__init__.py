@@ -6,5 +6,6 @@
 - `stored_flow` and `shared_values` store a run for other processes. `definitions` finds redefined functions, for a retry.
 - `shared_generators` finds the random generators of which several calls get copies.
 - `lost_writes` refuses a function that writes its results into a copied argument.
+- `assignments` fails the calls that would read a loop's variable too late, and `watched_variables` finds such variables.
 - `shared_globals` warns of results that would differ from a loop's, with `program_seeds` and `settings_dicts`.
 """

@@ -82,8 +82,13 @@ def links_to_data(value: Any) -> Links:
 
 def definitions_in(code: Iterable[Any]) -> Definitions:
     """Return the definitions that callables use at present."""
+    return definitions_of(functions_in(code))
+
+
+def definitions_of(functions: Iterable[FunctionType]) -> Definitions:
+    """Return the `definitions_in` some code, given the `functions_in` it."""
     found: Definitions = set()
-    for fn in {id(fn.__code__): fn for fn in functions_in(code)}.values():
+    for fn in {id(fn.__code__): fn for fn in functions}.values():
         found.add((_name(fn), _digest(fn)))
         for use in reading_of(fn.__code__).uses:
             if use.scope == "global" and use.name not in fn.__globals__ and not hasattr(builtins, use.name):

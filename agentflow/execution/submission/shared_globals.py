@@ -1,13 +1,11 @@
 """Warns of calls whose results depend on their timing, because they share the program's global state.
 
-There are three ways: the program assigns a variable or a key that waiting calls will read, concurrent calls change one model
-or one dict of settings, or they draw from a generator that the program has seeded. The code names the suspects at
-submission. On threads, a warning follows only when one of them has changed.
+There are two ways: concurrent calls change one model or one dict of settings, or they draw from a generator that the
+program has seeded. The code names the suspects at submission. On threads, a warning follows only when one of them has
+changed. The same watch of a run serves `assignments`, which notices that the program assigns a variable that calls read.
 
 A warning on a correct program is a fault, so these cases get none:
 
-- Assignments: other changes in place, variables of closures, attributes of modules, containers that the calls fill, variables
-  that any function assigns with `global`, and a `submit` outside a loop.
 - Dicts: nested ones, those that calls change under a lock, and what `settings_dicts` does not take for a setting.
 - Estimators: those without `set_params`, and those inside other objects.
 - Draws: most of those inside libraries, those from a shared `Random` or `RandomState`, and those after a `random.seed` in a
@@ -20,9 +18,9 @@ import operator
 import pickle
 import threading
 import weakref
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Sequence
 from functools import cached_property, partial
-from types import BuiltinFunctionType, FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.control.commands import SubmitRun
@@ -31,28 +29,25 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.cache.fingerprints.cache_key import function_in
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.observing.randomness import STATES
 from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.submission.assignments import Assignments, AssignmentWatch, FunctionWatch
 from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
 from agentflow.execution.submission.definitions import (
-    definitions_in,
     functions_called,
-    functions_in,
+    is_named,
     is_users_function,
     uses_in,
 )
 from agentflow.execution.submission.program_seeds import seeded_generators_in, seeded_objects_in
 from agentflow.execution.submission.settings_dicts import (
-    is_small_dict,
     keys_overwritten,
     keys_read,
-    may_write,
 )
+from agentflow.execution.submission.watched_variables import Place, differ, places_read
+from agentflow.ids import AttemptId
 from agentflow.introspection.code_reading import reading_of
-from agentflow.introspection.global_names import assigned_globals
-from agentflow.introspection.parameter_writes import WRITES
-from agentflow.introspection.reach import ABSENT, CONTAINERS, cells_of, value_of, walk
+from agentflow.introspection.reach import cells_of, value_of, walk
 from agentflow.task_output.task_warnings import show_filtered
 
 CHECKED_CALLS: Final = 64
@@ -61,11 +56,6 @@ CHECKED_CALLS: Final = 64
 _FITS: Final = frozenset({"fit", "fit_predict", "fit_transform", "partial_fit", "set_params"})
 
 _ARGUMENT: Final = "Make it a parameter, as in cluster.map(fn, items, {name}={name})"
-_ASSIGNED: Final = (
-    "`{name}` was assigned while calls of {fn}() were waiting. They read the new value, so the run's results are mixed. "
-    f"{_ARGUMENT}, which keeps the value of the submission"
-)
-_EDITED: Final = f"a key of {_ASSIGNED}"
 _OVERWRITTEN: Final = (
     "the calls of {fn}() overwrite a key of the same `{name}` on several threads, so their results may be wrong. "
     f"{_ARGUMENT}, which gives each call a copy"
@@ -98,28 +88,56 @@ class SharedGlobals:
     def __init__(self, sends_functions: Callable[[], bool], count_slots: Callable[[str | None], int]) -> None:
         self._sends_functions = sends_functions
         self._count_slots = count_slots
+        self.assignments = Assignments()
         self._warned: dict[str, object] = {}
         self._latest: Callable[[], GlobalsWatch | None] = lambda: None
 
-    def watch(self, run: SubmitRun, table: CallTable) -> GlobalsWatch:
-        """Return the watch of a run, and add it to the table if the calls have to report to it."""
-        watch, earlier = GlobalsWatch(run.functions), self._latest()
+    def watch(
+        self, run: SubmitRun, table: CallTable, reached: list[FunctionType], *, may_fail: bool
+    ) -> GlobalsWatch:
+        """Return the watch of a run, and add it to the table if the calls have to report to it.
+
+        `reached` has the user's functions that the submission has found in its calls.
+        A run `may_fail` for an assignment unless it is a part of a stream or the like, which submits again by itself.
+        """
+        watch, earlier = GlobalsWatch(run.functions, AssignmentWatch(self.assignments)), self._latest()
         self._latest = weakref.ref(watch)
         if len(table.calls) == 1 and (call := table.calls[0]) is not None:
-            # A single call is watched only in a loop of submissions, while the one before it is unfinished.
+            # A single call gets warnings only in a loop of submissions, while the one before it is unfinished.
             code = earlier and earlier.single
             if code and code.fn is call.fn:
                 watch.single = code
+                self._add_variables(watch, code, table, 0, may_fail=may_fail, may_warn=True)
                 self._add(watch, code, run, table, 0, is_concurrent=True)
             else:
-                watch.single = _Code(call)
-        elif len(table.calls) - len(run.sources) > 1:
+                watch.single = _Code(call, reached)
+                self._add_variables(watch, watch.single, table, 0, may_fail=may_fail, may_warn=False)
+        else:
+            has_several = len(table.calls) - len(run.sources) > 1
             for at, is_concurrent in _first_calls(run):
                 if (call := table.calls[at]) is not None:
-                    self._add(watch, _Code(call), run, table, at, is_concurrent=is_concurrent)
-        if watch.variables or watch.suspects:
+                    code = _Code(call)
+                    self._add_variables(watch, code, table, at, may_fail=may_fail, may_warn=has_several)
+                    if has_several:
+                        self._add(watch, code, run, table, at, is_concurrent=is_concurrent)
+        if watch.variables.functions or watch.suspects:
             table.settings = table.settings._replace(watch=watch)
         return watch
+
+    def _add_variables(
+        self, watch: GlobalsWatch, code: _Code, table: CallTable, at: int, *, may_fail: bool, may_warn: bool
+    ) -> None:
+        """Watch the variables that the call at a position reads. An initializer may assign them."""
+        if not (may_fail or may_warn) or table.settings.initializer or self._has_copies(table, at):
+            return
+        variables = self.assignments.variables_at(code.places, code.roots, code.functions, may_fail=may_fail)
+        if variables:
+            warn = partial(self._warn, code) if may_warn else None
+            watch.variables.functions[watch.number_of(at)] = FunctionWatch(name_of(code.fn), variables, warn)
+
+    def _has_copies(self, table: CallTable, at: int) -> bool:
+        placement = table.placement_at(at)
+        return placement.variables is Variables.COPIED if placement else self._sends_functions()
 
     def _add(
         self,
@@ -140,15 +158,11 @@ class SharedGlobals:
         is_covered = (seeds and seeds.find(at)) or (table.cache and at not in run.uncached)
         generators = code.generators if is_concurrent and not is_covered else {}
         # The other processes have copies of the variables, and their draws are not seen.
-        placement = table.placement_at(at)
-        has_copies = placement.variables is Variables.COPIED if placement else self._sends_functions()
-        if has_copies:
+        if self._has_copies(table, at):
             for name in filter(generators.get, generators):
                 warn(_DRAWN, name)
             return
         number = watch.number_of(at)
-        if code.variables:
-            watch.variables[number] = _Variables(code, warn)
         options = options_at(run, at)
         is_serial = not is_concurrent or options.locks or (options.cap and options.cap.count == 1)
         if is_serial:
@@ -197,9 +211,9 @@ class GlobalsWatch:
     `single` is the code of a run with one call.
     """
 
-    def __init__(self, functions: Sequence[int]) -> None:
+    def __init__(self, functions: Sequence[int], variables: AssignmentWatch) -> None:
         self._functions = functions
-        self.variables: dict[int, _Variables] = {}
+        self.variables = variables
         self.suspects: dict[int, list[_Suspect]] = {}
         self.single: _Code | None = None
 
@@ -207,24 +221,29 @@ class GlobalsWatch:
         """Return the number of the function of the call at a position."""
         return self._functions[at] if self._functions else 0
 
-    def before(self, at: int) -> None:
-        """Warn if a call is about to read another value than at its submission."""
-        if variables := self.variables.get(self.number_of(at)):
-            variables.check()
+    def before(self, at: int, attempt: AttemptId) -> None:
+        """Raise or warn if a call is about to read another value than at its submission."""
+        self.variables.before(self.number_of(at), attempt)
         if self.suspects:
             for suspect in self.suspects.get(self.number_of(at), ()):
                 if suspect.is_early:
                     suspect.check()
 
-    def after(self, at: int) -> None:
-        """Warn if a call has changed a model, a dict or a generator."""
+    def continues_as(self, attempt: AttemptId, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Record the coroutine that a call has returned."""
+        self.variables.continues_as(attempt, coroutine)
+
+    def after(self, at: int, attempt: AttemptId) -> Exception | None:
+        """Warn if a call has changed a model, a dict or a generator. Return the error that replaces its result, if any."""
         if self.suspects:
             for suspect in self.suspects.get(self.number_of(at), ()):
                 suspect.check()
+        return self.variables.after(attempt)
 
-    def close(self) -> None:
-        """End with the run. That frees the old values, and a retry is meant to see corrected ones."""
-        self.variables, self.suspects, self.single = {}, {}, None
+    def close(self) -> bool:
+        """End with the run, which frees the old values. Return whether the run still needs its `variables`."""
+        self.suspects, self.single = {}, None
+        return self.variables.close()
 
 
 class _Model(NamedTuple):
@@ -239,14 +258,22 @@ class _Model(NamedTuple):
 
 
 class _Code:
-    """What the code of a call shares with the program. It is read on demand."""
+    """What the code of a call shares with the program. It is read on demand.
 
-    def __init__(self, call: Call) -> None:
+    `reached` has the `functions_in` the call, if they are known.
+    """
+
+    def __init__(self, call: Call, reached: Sequence[FunctionType] = ()) -> None:
+        self._reached = reached
         self.fn = call.fn
         self.roots = [function_in(call.fn), *filter(is_users_function, (*call.args, *call.kwargs.values()))]
 
     @cached_property
     def functions(self) -> list[FunctionType]:
+        # Another search would slow a `submit` by a tenth. It would only leave out the methods that no code names.
+        is_known = self._reached and self._reached[0] is self.roots[0]
+        if is_known and all(is_named(fn, set()) for fn in self._reached):
+            return list(self._reached)
         return functions_called(self.roots)
 
     @cached_property
@@ -258,26 +285,8 @@ class _Code:
         return seeded_objects_in(self.functions)
 
     @cached_property
-    def variables(self) -> list[tuple[dict[str, Any], str]]:
-        """The globals that it only reads, each with its namespace."""
-        uses = [(fn.__globals__, use) for fn in self.functions for use in reading_of(fn.__code__).uses]
-        # The contents of a log, a memo or a progress bar are no input.
-        filled = {use.name for _, use in uses if use.is_store or not WRITES.isdisjoint(use.path or ())}
-        found = {
-            (id(space), use.name): (space, use.name)
-            for space, use in uses
-            if use.scope == "global" and use.name not in filled and _is_watched(space.get(use.name, ABSENT))
-        }
-        return list(found.values())
-
-    @cached_property
-    def keys(self) -> list[tuple[dict[str, Any], str, set[Any]]]:
-        """The small dicts among the `variables`, each with the keys that it reads."""
-        return [
-            (space, name, keys_read(self.functions, name, space[name]).intersection(space[name]))
-            for space, name in self.variables
-            if is_small_dict(space.get(name))
-        ]
+    def places(self) -> list[Place]:
+        return places_read(self.functions)
 
     @cached_property
     def overwritten(self) -> dict[str, Callable[[], list[Any]]]:
@@ -324,73 +333,7 @@ def _values_at(settings: dict[Any, Any], keys: set[Any]) -> list[Any]:
 
 
 def _are_equal(old: list[Any], new: list[Any]) -> bool:
-    return not any(was is not now and _differ(was, now) for was, now in zip(old, new, strict=True))
-
-
-def _is_watched(value: Any) -> bool:
-    """Return whether a global holds data or a function of the user's. Our hooks replace the functions of libraries."""
-    kind = type(value)
-    is_code = issubclass(kind, ModuleType | type | BuiltinFunctionType) or hasattr(kind, "__get__")
-    return is_users_function(value) if is_code else value is not ABSENT
-
-
-class _Variables:
-    """The globals and keys that a function reads, with their values at submission. `_bound` is replaced under `_lock`."""
-
-    def __init__(self, code: _Code, warn: Callable[[str, str], None]) -> None:
-        self._code, self._warn = code, warn
-        self._bound = [(space, name, space.get(name, ABSENT)) for space, name in code.variables]
-        # A small dict is watched like a namespace. This has the variable of each, by the dict's id.
-        self._dicts: dict[int, tuple[dict[str, Any], str]] = {}
-        for space, name, keys in code.keys:
-            if is_small_dict(settings := space.get(name, ABSENT)):
-                self._dicts[id(settings)] = space, name
-                self._bound += [(settings, key, settings.get(key, ABSENT)) for key in keys]
-        self._lock = threading.Lock()
-
-    def check(self) -> None:
-        for space, name, value in self._bound:
-            # Comparing large values takes time, for which the other calls need not wait.
-            if space.get(name, ABSENT) is not value and self._lock.acquire(blocking=False):
-                try:
-                    self._bound = list(self._compare())
-                finally:
-                    self._lock.release()
-                return
-
-    def _compare(self) -> Iterator[tuple[dict[str, Any], str, Any]]:
-        """Warn of the variables that the program has changed, and yield those that remain to be watched."""
-        for space, name, old in self._bound:
-            if (new := space.get(name, ABSENT)) is old:
-                yield space, name, new
-            elif new is ABSENT or self._is_assigned_by_a_function(space, name):
-                continue
-            elif not _differ(old, new):
-                yield space, name, new
-            elif id(space) in self._dicts:
-                _, variable = self._dicts[id(space)]
-                self._warn(_EDITED, variable)
-            else:
-                self._warn(_ASSIGNED, name)
-
-    def _is_assigned_by_a_function(self, space: dict[str, Any], name: str) -> bool:
-        """Return whether it may be a counter, a value that is loaded on first use, or a token that a thread renews."""
-        space, variable = self._dicts.get(id(space), (space, ""))
-        functions = functions_in([*self._code.roots, *filter(callable, list(space.values()))])
-        if variable:
-            users = [fn for fn in functions if variable in reading_of(fn.__code__).names]
-            return may_write(functions_in(users), variable, name)
-        return any(name in assigned_globals(fn.__code__) for fn in functions if fn.__globals__ is space)
-
-
-def _differ(old: Any, new: Any) -> bool:
-    """Return whether two values certainly differ. A cell that runs again makes equal ones, or empties a memo."""
-    if type(old) is FunctionType:
-        return definitions_in([old]) != definitions_in([new])
-    if issubclass(type(new), CONTAINERS) and not new:
-        return False
-    before, after = (Fingerprinter(is_thorough=True).of_value(value)[0] for value in (old, new))
-    return bool(before and after) and before != after
+    return not any(was is not now and differ(was, now) for was, now in zip(old, new, strict=True))
 
 
 class _Suspect:

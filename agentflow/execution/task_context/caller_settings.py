@@ -30,6 +30,7 @@ from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
 from agentflow.execution.task_context.task_seeds import TaskSeeds
 from agentflow.executors.interpreter_settings import OVERRIDES, InterpreterSettings
+from agentflow.ids import AttemptId
 from agentflow.serialization.pickling import is_picklable
 from agentflow.task_output.log_levels import LogLevels
 from agentflow.task_output.log_records import process_id
@@ -56,11 +57,14 @@ class ChangedSetting(SuspectResults, RuntimeWarning):
 class CallWatch(Protocol):
     """Checks the program's global state around each call; see `submission.shared_globals`."""
 
-    def before(self, at: int) -> None:
+    def before(self, at: int, attempt: AttemptId) -> None:
         """Check the state that the call at a position is about to read."""
 
-    def after(self, at: int) -> None:
-        """Check the state that the call at a position has left."""
+    def continues_as(self, attempt: AttemptId, coroutine: Coroutine[Any, Any, Any]) -> None:
+        """Record the coroutine that a call has returned."""
+
+    def after(self, at: int, attempt: AttemptId) -> Exception | None:
+        """Check the state that the call at a position has left. Return the error that replaces its result, if any."""
 
 
 class CallerSettings(NamedTuple):

@@ -174,7 +174,10 @@ def test_only_concurrent_draws_from_the_seeded_generators_get_a_warning(run_cell
 
 
 def test_each_function_that_draws_gets_its_own_warning(run_cell):
-    source = DRAWING.format("lambda x: net.reset()", "") + "cluster.map(Net.reset, [net, net]).wait(SOON)"
+    source = (
+        DRAWING.format("lambda x: net.reset()", "")
+        + "def draw(x): return np.random.rand()\ncluster.map(draw, range(2)).wait(SOON)"
+    )
     assert len(run_cell(source)) == 2
 
 

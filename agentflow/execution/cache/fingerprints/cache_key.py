@@ -33,7 +33,8 @@ def cache_key(*, ignore: str | Collection[str] = (), version: int | str | None =
     ----------
     ignore : str or list of str
         Names whose values do not affect the result: variables and environment variables that the function or its
-        helpers use, and its parameters when it is the function of a task. They may hold anything, and may change.
+        helpers use, and its parameters when it is the function of a task. They may hold anything, and may change,
+        also while calls wait to read them.
         "random" stores a result although the call drew unseeded random numbers, and "clock" although it asks for the date.
     version : int or str, optional
         Vouch for the function: its own code, arguments and closure count, and this version takes the place of all the
