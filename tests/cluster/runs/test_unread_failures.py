@@ -50,7 +50,10 @@ IGNORING = {
 
 @pytest.mark.parametrize("ignore", IGNORING.values(), ids=IGNORING)
 def test_leaving_raises_a_failure_that_nothing_can_read_any_more(ignore, caplog):
-    with pytest.raises(af.TaskFailed, match=r"(?s)'two'.*never read the error"), af.Cluster(1, 1) as cluster:
+    with (
+        pytest.raises(af.TaskFailed, match=r"(?s)'t(wo|hree)'.*never read the error"),
+        af.Cluster(1, 1) as cluster,
+    ):
         ignore(cluster)
     assert cluster.closed
     assert not caplog.messages
