@@ -69,8 +69,8 @@ _DRAWN: Final = (
     "cluster.map(fn, items, task_seed=1) gives each call a repeatable stream"
 )
 _SHARED: Final = (
-    "concurrent calls of {fn}() share the generator `{name}`, so they draw other numbers in each run. Create it in the "
-    "function, as in {name} = np.random.default_rng(np.random.randint(2**31)), and submit that with task_seed=1"
+    "concurrent calls of {fn}() share the generator `{name}`, so they draw other numbers in each run. "
+    f"{_ARGUMENT}, which gives each call a repeatable stream. With a cache, also pass task_seed=1"
 )
 
 
