@@ -28,8 +28,8 @@ _WARNING: Final = (
 )
 _KEY_WARNING: Final = f"a key of {_WARNING}"
 _ERROR: Final = (
-    "{fn}() was submitted again with another value of `{name}` before the calls of this run had read theirs, and calls on "
-    "threads share your variables. Make it a parameter, as in cluster.map(fn, items, {name}={name}), and submit again. "
+    "{fn}() was submitted again with another value of `{name}` before this run had read it. Make it a parameter, as in "
+    "cluster.map(fn, items, {name}={name}), because calls on threads share your variables. "
     "If any of its values will do, put @af.cache_key(ignore=[{name!r}]) above the function"
 )
 
