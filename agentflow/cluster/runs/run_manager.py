@@ -287,9 +287,7 @@ class RunManager:
             warn_of_no_cache()
         refuse_lost_writes(table.calls)
         command = self._choose_placements(command, table)
-        self._draws.keep_apart(
-            flow, command, table, found.sources, is_part_of_job=request.failing is not None
-        )
+        self._draws.keep_apart(flow, command, table, found.sources)
         self._warn_of_mistakes(command, table)
         watch = self._watch(request, code, command, table)
 

@@ -39,8 +39,6 @@ class Draws:
         command: SubmitRun,
         table: CallTable,
         sources: Mapping[TaskId, tuple[RunProgress, int]],
-        *,
-        is_part_of_job: bool,
     ) -> None:
         """Keep the calls of a run from repeating each other's draws, and those of earlier runs."""
         arguments, table.with_generators = table.with_generators, []
@@ -54,7 +52,7 @@ class Draws:
         draws = None
         if arguments or variables:
             seeds = hash(tuple(seeds_of(flow).values())) if table.settings.seeds else None
-            submission = Submission(self._earlier, seeds, table.cache is not None, is_part_of_job)
+            submission = Submission(self._earlier, seeds, table.cache is not None)
             draws = shared_draws(arguments, variables, submission)
         uses = {table.position[task]: use for task, source in sources.items() if (use := self._take(*source))}
         if uses:

@@ -204,14 +204,11 @@ class Submission(NamedTuple):
         Identifies the run's `task_seed=`, with which a second submission must repeat the first.
     is_cached : bool
         Whether the run has a cache.
-    is_part_of_job : bool
-        Whether the run is one of several that a stream or an executor submits.
     """
 
     earlier: EarlierRuns
     seeds: int | None = None
     is_cached: bool = False
-    is_part_of_job: bool = False
 
 
 def shared_draws(
@@ -219,16 +216,11 @@ def shared_draws(
 ) -> SharedDraws | None:
     """Return how a run shares these generators; None if each belongs to one call."""
     taken = arguments + variables
-    has_one_call = len({taker.place for each in taken for taker in each.takers[:2]}) == 1
     salt = fresh_use() if submission.is_cached and submission.seeds is None else 0
     shares: dict[bytes, DrawShare] = {}
     originals: dict[int, Any] = {}
     of_variables = {id(generator) for each in variables for generator in each.generators}
     for generator, taker, heir in _by_generator(taken):
-        # A map may be given its list of generators again, to compare two functions on the same numbers.
-        is_item = taker is not None and taker.is_item and not (has_one_call or submission.is_part_of_job)
-        if is_item and id(generator) not in of_variables:
-            continue
         digest = state_digest(generator)
         use = submission.earlier.take(generator, digest, submission.seeds)
         # A task passes on its own argument. While that is veiled, the copies are not made from its stream.

@@ -310,10 +310,11 @@ def test_a_generator_that_the_program_seeds_for_each_submission_gives_the_number
     assert [run.result() for run in runs] == [kind(seed).random() for seed in range(COUNT)]
 
 
-def test_two_maps_over_one_list_of_generators_get_the_same_numbers(sim):
+def test_only_the_first_map_over_a_list_of_generators_gets_the_numbers_of_a_loop(sim):
     rngs = np.random.default_rng(0).spawn(COUNT)
-    first, second = (sim.map(lambda rng: rng.random(), rngs).result() for _ in range(2))
-    assert first == second == [rng.random() for rng in rngs]
+    first, second, third = (sim.map(lambda rng: rng.random(), rngs).result() for _ in range(3))
+    assert first == [rng.random() for rng in rngs]
+    assert len({*first, *second, *third}) == 3 * COUNT
 
 
 @pytest.mark.slow
