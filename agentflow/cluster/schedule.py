@@ -25,8 +25,9 @@ from zoneinfo import ZoneInfo
 
 from agentflow._util.masked_logs import masked_logger
 from agentflow._util.numeric import seconds
-from agentflow.cluster.runs.run import Run
+from agentflow.cluster.runs.run import Run, progress_of
 from agentflow.cluster.runs.run_manager import RunManager
+from agentflow.cluster.runs.unread_failures import report_at_end
 from agentflow.cluster.submitting.submit import flow_of
 from agentflow.core.control.commands import Tick
 from agentflow.core.control.ticks import key_of, open_run_of
@@ -238,6 +239,7 @@ class Schedule:
                     raise
                 reason = str(error)
             else:
+                report_at_end(progress_of(self.last), f"schedule {self.name!r}")
                 return self.last
         _log.warning("schedule %r skips %s: %s", self.name, moment, reason)
         return None

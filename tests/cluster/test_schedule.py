@@ -81,6 +81,14 @@ def test_work_is_submitted_whenever_it_is_due(fresh):
     assert len(fresh.runs) == known
 
 
+def test_a_run_that_fails_is_logged(fresh, caplog):
+    nightly = fresh.schedule(functools.partial(int, "two"), every=3600, name="nightly")
+    nightly.submit(time.time())
+    until(lambda: caplog.messages)
+    assert "'nightly': 1 task of run-1" in caplog.messages[0]
+    assert "ValueError" in caplog.messages[0]
+
+
 def test_a_time_has_one_run_however_many_programs_keep_the_schedule(anywhere, gate):
     flow = af.Workflow("nightly")
     flow.add(gate.passed)

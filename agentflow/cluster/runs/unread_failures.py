@@ -180,6 +180,21 @@ def report_unread_later(manager: _Manager, runs: Iterable[RunProgress]) -> None:
         events.register(_CELL_END, after_cell)
 
 
+def report_at_end(run: RunProgress, submitter: str) -> None:
+    """Warn when a run ends with a failure. This is for the runs of a schedule, for which no program waits."""
+
+    def report() -> None:
+        if run.errors and (at := _first_failure(run)) >= 0:
+            reason = reason_of(run.errors.get(at))
+            _log.warning("%s: %s failed. The first was %s", submitter, _count_failures([run]), reason)
+
+    with run.changed:
+        if run.done:
+            report()
+        else:
+            run.waiters[submitter] = report
+
+
 class _Report:
     """Lives for as long as one of the runs that it will report."""
 
