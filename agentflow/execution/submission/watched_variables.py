@@ -2,7 +2,7 @@
 
 These are globals, keys of small global dicts, and variables of closures. `assignments` watches them while calls run.
 
-An error on a correct program is a fault, so these do not count: stop flags, containers that the calls fill, secrets such as
+An error on a correct program is a fault, so these do not count: flags such as `stop`, containers that the calls fill, secrets such as
 a token, the length of a pause, names that `cache_key` ignores, and variables that another function assigns, such as counters
 and models that are loaded on first use. Nor do other changes in place, or attributes of objects and modules.
 """
@@ -30,8 +30,10 @@ from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.queries import referenced_values
 from agentflow.introspection.reach import ABSENT, CONTAINERS, content_of, walk
 
+MIN_SECRET_LENGTH: Final = 16
+
 _FLAG_NAME: Final = re.compile(
-    r"stop|cancel|abort|halt|quit|exit|pause|running|alive|going|done|finished|shut_?down|interrupt",
+    r"stop|cancel|abort|halt|quit|exit|pause|running|alive|going|done|finished|shut_?down|interrupt|verbose|debug|quiet",
     re.IGNORECASE,
 )
 
@@ -230,7 +232,7 @@ class Variable:
         """Whether the results depend on it. Read this only after a resubmission."""
         place, submitters = self.place, self.binding.resubmitters or ()
         is_only_a_pause = not any((place.name, False) in variable_uses(fn.__code__) for fn in self._functions)
-        if is_only_a_pause or self._is_flag() or SECRET_NAME.search(place.label):
+        if is_only_a_pause or self._is_flag() or self._is_secret():
             return False
         # A function that assigns it and then submits is like the top of a script.
         others = [fn for fn in self._other_functions() if fn.__code__ not in submitters]
@@ -238,6 +240,11 @@ class Variable:
 
     def _is_flag(self) -> bool:
         return type(self.binding.value) is bool and bool(_FLAG_NAME.search(self.place.label))
+
+    def _is_secret(self) -> bool:
+        value = self.binding.value
+        is_word = isinstance(value, str) and len(value) < MIN_SECRET_LENGTH  # as in `for token in words`
+        return not is_word and bool(SECRET_NAME.search(self.place.label))
 
     def _other_functions(self) -> list[FunctionType]:
         """List the functions of the reader's module, which a thread or a callback may run."""

@@ -113,6 +113,11 @@ def test_the_earlier_run_of_a_loop_fails_and_the_last_is_right(program, loop):
     assert set(np.ravel(last.result())) == {2}
 
 
+def test_a_word_is_no_secret_although_its_variable_is_named_token(program):
+    program.run("for token in 'cat', 'dog': runs.append(cluster.map(lambda x: hold() or token, range(4)))")
+    assert [run.ok for run in program.finish()] == [False, True]
+
+
 RACE = """
 rate = 1
 runs.append(first := cluster.map(tax, [1] * 4))
@@ -206,6 +211,7 @@ CORRECT = {
                 runs.append(cluster.map(lambda x: hold() or (None if stop else x), range(4)))
                 stop = True
         main()""",
+    "verbose": twice("if verbose: print(x)\nreturn x", "verbose = False", "verbose = True"),
     "counter": twice("global n\nn = n + x\nreturn n", "n = 0", "n = 5"),
     "counter in a closure": """
         def main():
@@ -255,7 +261,7 @@ CORRECT = {
 
 ONLY_WARNED_OF = {
     "pause": twice("time.sleep(delay)\nreturn x", "import time; delay = 0", "delay = 1e-6"),
-    "token": twice("return len(token)", "token = 'a'", "token = 'b'"),
+    "token": twice("return len(token)", "token = 32 * 'a'", "token = 32 * 'b'"),
     "executor": TAX
     + "with cluster.as_executor() as pool:\n futures = []\n for rate in 1, 2: futures += [pool.submit(tax, 1) for _ in 'abc']\n"
     + " go.set()\n[future.result() for future in futures]",
