@@ -30,7 +30,10 @@ _PASSWORD: Final = re.compile(r"://?[^/:@\s]*:([^/\s]*)@")  # a `Path` has dropp
 _DATABASE_PASSWORD: Final = re.compile(r"//?(?P<user>[^/:]*|[^/:?][^:?]*):(?P<password>.*)@", re.DOTALL)
 _OPTION: Final = re.compile(r"[?&]([^?&=]*)=([^&]*(?:&[^&=]*(?=&|$))*)")
 _OPTION_NAME: Final = re.compile(r"[?&]([^?&=]*)=")
-_SECRET_OPTION: Final = re.compile(r"(amp;)?(key|app_?id|sig|.*signature)", re.IGNORECASE)
+_SECRET_OPTION: Final = re.compile(
+    r"(amp;)?((app|client|consumer|licen[cs]e|registration|subscription|user|ws)?[-_]?key|app_?id|sig|.*signature)",
+    re.IGNORECASE,
+)
 _HARMLESS_OPTION: Final = re.compile(
     r"""(host|hostaddr|port|user|dbname|database|db|service|unix_socket|passfile|read_default_(file|group)
     |\w*timeout|keepalives\w*|target_session_attrs|load_balance_hosts|channel_binding|gssencmode

@@ -21,6 +21,7 @@ from agentflow.errors.url_secrets import hide_secrets, may_have_secrets
         r"send: b'GET /a?key=@@\r\nHost: h'",
         "cannot reach postgresql://ann:@@@db/sales?sslmode=require, so mail ann@corp.example: soon",
         "(see https://ann:@@@h/a), or <https://h/a?sig=@@>.",
+        "http://h/a?sort_key=name&subscription-key=@@",
         "<td>http://h/a?b=1&amp;key=@@</td>",
         "http://proxy/?url=http://h/a?key=@@&wait=1",
         'http://h/a?where={"town": "new york"}&key=@@',
