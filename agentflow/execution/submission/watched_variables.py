@@ -234,6 +234,11 @@ class Variable:
         is_only_a_pause = not any((place.name, False) in variable_uses(fn.__code__) for fn in self._functions)
         if is_only_a_pause or self._is_flag() or self._is_secret():
             return False
+        if type(place.holder) is CellType:  # a function beside the reader may assign it with `nonlocal`
+            inner = [part for code in submitters for part in nested_code(code) if part not in submitters]
+            return not any(
+                place.name in part.co_freevars and place.name in assigned_outside(part) for part in inner
+            )
         # A function that assigns it and then submits is like the top of a script.
         others = [fn for fn in self._other_functions() if fn.__code__ not in submitters]
         return not self._is_assigned_by(others)

@@ -227,6 +227,16 @@ CORRECT = {
     "renewed by a function": twice(
         "return len(key)", "key = 'a'", "renew()", "def renew(): global key; key = 'b'"
     ),
+    "renewed by a closure": """
+        def main():
+            key = "a"
+            def renew():
+                nonlocal key
+                key += "a"
+            for _ in range(2):
+                runs.append(cluster.map(lambda x: hold() or len(key), range(4)))
+                renew()
+        main()""",
     "read before the next pass": TAX
     + "go.set()\nfor rate in 1, 2: runs.append(cluster.map(tax, [1] * 4).wait(SOON))",
     "read at the start": """
