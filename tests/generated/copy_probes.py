@@ -10,7 +10,7 @@ from toolbox import describe
 
 from agentflow.task_output.task_warnings import ChangedCopy
 
-__all__ = ["arrives_or_warns", "has_values_in_memory", "show_like_loop"]
+__all__ = ["arrives_or_warns", "has_values_in_memory", "never_repeats", "show_like_loop"]
 
 
 def show_like_loop(read, loop, known):
@@ -22,6 +22,13 @@ def show_like_loop(read, loop, known):
     require(len(got) == len(wanted), "unlike the loop", f"there are {len(got)} results, not {len(wanted)}")
     for at, (one, other) in enumerate(zip(got, wanted, strict=True)):
         require(one == other, "unlike the loop", f"result {at} is {one!r:.200}, not {other!r:.200}")
+
+
+def never_repeats(read):
+    """Require that the numbers in `read()` all differ."""
+    if not probes.trial.is_oracle:
+        draws = read()
+        require(len(set(draws)) == len(draws), "repeated draw", f"{len(set(draws))} of {len(draws)} differ")
 
 
 def marked(value, known):

@@ -154,7 +154,7 @@ def shared_generator(w):
         f"{model}={model}" * is_argument, "cache=False", w.executor_option(), w.maybe("chunksize=2")
     )
     draws = f"cluster.map({listed(name, f'range({calls})', options)}).result()"
-    yield f"show(lambda: len({{*{draws}, *{draws}}}) >= {2 * calls})"
+    yield f"never_repeats(lambda: {draws} + {draws})"
 
 
 COPY_SCENES = (

@@ -72,6 +72,7 @@ FAULTS = {
         "probes.accounting.check_history = check_once"
     ),
     "unlike the loop": "one = tuple([1])\nshow_like_loop(lambda: [tuple([1])], lambda: [one], [one])",
+    "repeated draw": "never_repeats(lambda: [0.5, 0.5])",
     "lost write": "probes.trial.expected.appendleft([1])\nwith arrives_or_warns('seen', list):\n    pass",
     "warning": "warnings.warn('needless')",
     "internal error": "logging.getLogger('agentflow').error('in the loop', exc_info=KeyError())",

@@ -99,7 +99,7 @@ def test_exceptions_count_towards_keep_bytes(fail, has_folder, tmp_path):
 
 
 def test_the_rows_of_a_batch_share_the_size_of_their_exception(small):
-    small.map(lambda _: raise_with_document(), range(8), batch_size=8).wait(SOON)
+    small.map(lambda _: raise_with_document(), range(8), batch_size=8).exception(SOON)
     backend = backend_of(small)
     sizes = backend.read(lambda: [row.bytes for row in backend.plane().runs["run-1"].rows])
     assert round(sum(sizes[:8]) / MB) == 1
