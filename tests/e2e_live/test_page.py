@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextlib import closing
 
 import pytest
 from playwright.sync_api import expect
@@ -52,7 +53,7 @@ def visit(chrome):
 
 
 def test_links_lead_from_the_cluster_to_a_traceback_and_back_there_on_a_phone(visit, pictures):
-    with busy(HOSTILE) as cluster:
+    with closing(busy(HOSTILE)) as cluster:
         url = cluster.serve(0).url
         page = visit(url)
         panel = page.get_by_test_id("af-cluster")
@@ -103,14 +104,14 @@ def test_links_lead_from_the_cluster_to_a_traceback_and_back_there_on_a_phone(vi
 
 def test_the_page_says_that_the_cluster_is_gone_and_comes_back_with_it(visit):
     token = "the same after a restart"
-    with busy() as cluster:
+    with closing(busy()) as cluster:
         served = cluster.serve(0, token=token)
         page = visit(served.url)
         expect(page.get_by_test_id("af-cluster")).to_contain_text("leader")
     expect(page.get_by_test_id("trouble")).to_contain_text("The cluster was closed.")
     expect(page.get_by_test_id("af-cluster")).to_contain_text("closed")
     port = int(re.search(r":(\d+)/", served.url)[1])
-    with busy("again") as cluster:
+    with closing(busy("again")) as cluster:
         cluster.serve(port, token=token, control=True)
         expect(page.get_by_test_id("af-cluster")).to_contain_text("again")
         expect(page.get_by_test_id("trouble")).to_have_count(0)
@@ -142,7 +143,7 @@ def test_after_many_elections_the_newest_leaders_are_named_within_their_part(vis
 
 
 def test_a_read_only_page_opens_conversations_and_the_runs_of_a_row_but_steers_nothing(visit):
-    with af.Cluster(masters=1, workers=1) as cluster:
+    with closing(af.Cluster(masters=1, workers=1)) as cluster:
         runs = [cluster.submit(abs, n, group="gpu") for n in range(2)]
         cluster.agent("writer").on("task_request")(lambda message: "a draft")
         cluster.agent("editor").request("writer", timeout_ms=60_000).result()

@@ -9,6 +9,7 @@ import random
 import re
 import time
 from collections import Counter
+from contextlib import closing
 
 import pytest
 from polling import SOON, until
@@ -291,7 +292,7 @@ def test_a_busy_slot_has_a_started_call_with_each_executor(
 ):
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
     slots = 2 if of_workers == "processes" else 6
-    with af.Cluster(workers=1, max_tasks=slots, executor=of_workers) as cluster:
+    with closing(af.Cluster(workers=1, max_tasks=slots, executor=of_workers)) as cluster:
         try:
             run = blocked_map(cluster, random.Random(fault), gate, tmp_path, executor=of_map)
             await_agreement(cluster, run, tmp_path)

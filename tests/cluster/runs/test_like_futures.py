@@ -109,9 +109,9 @@ def test_interrupting_a_cell_cancels_its_run_or_gives_the_line_that_does(cell):
 
 
 @pytest.mark.slow
-def test_the_end_of_a_script_reports_dropped_calls_and_unread_failures():
+def test_closing_in_a_script_reports_dropped_calls_and_unread_failures():
     _, said = script(
-        "import agentflow; c = agentflow.Cluster(); c.submit(int, 'x').wait(); c.submit(int, group='none')"
+        "import agentflow; c = agentflow.Cluster(); c.submit(int, 'x').wait(); c.submit(int, group='none'); c.close()"
     )
     assert "dropped 1 unfinished call of run-2" in said
     assert "1 task of run-1 (int) failed" in said

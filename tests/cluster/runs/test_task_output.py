@@ -121,7 +121,7 @@ def test_a_crash_keeps_its_output_and_handled_records_are_not_repeated(capsys, c
         logging.getLogger("mine").error("long", exc_info=ValueError("why"))
         print("  printed")
 
-    with af.Cluster(masters=1, workers=1, executor="processes") as cluster:
+    with contextlib.closing(af.Cluster(masters=1, workers=1, executor="processes")) as cluster:
         cluster.submit(log).result()
         cluster.submit(lambda: print("last words") or os._exit(1)).wait()
     assert capsys.readouterr().err == "  printed\nlast words\n"

@@ -874,8 +874,9 @@ def test_a_task_runs_on_the_dask_worker_that_has_its_resources_or_that_an_annota
         with sys.modules["dask"].annotate(workers=[0]):
             run = cluster.map(where, range(8))
         assert set(run.result(timeout=SOON)) == {0}
-        cluster.submit(where, 0, resources={"GPU": 2})
+        run = cluster.submit(where, 0, resources={"GPU": 2})
         until(lambda: "Dask has no worker with resources={'GPU': 2.0}" in cluster.diagnose())
+        run.cancel()
 
 
 def test_an_executor_whose_resources_no_worker_has_is_diagnosed(two_threads):
