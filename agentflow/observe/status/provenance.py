@@ -25,7 +25,8 @@ def provenance(run: RunFacts, stale: str = "") -> str:
 
     `stale` is what to say of stale results.
     """
-    hits, parts = run.cache_hits, []
+    hits = run.cache_hits
+    parts = ["a variable changed under its calls, so result() raises"] if run.why_mixed() else []
     if hits and (times := [hits[each] for each in run.attempts if each in hits]):
         ages = [time.time() - each for each in times if each]
         parts.append(f"{len(times):,} from the cache" + (f", {_oldest(ages)} old" if ages else ""))

@@ -76,6 +76,10 @@ class RunFacts(Protocol):
         """Returns another run of the cluster, or None if it was released."""
         ...
 
+    def why_mixed(self) -> str:
+        """Return why some completed tasks have wrong results, or ""."""
+        ...
+
     def find(self, task: TaskId) -> int:
         """Return the position of a task."""
         ...
