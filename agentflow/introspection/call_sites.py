@@ -1,4 +1,4 @@
-"""Finds the code that only computes the length of a pause, and what a call is given."""
+"""Finds the code that only computes the length of a pause or a log record, and what a call is given."""
 
 from __future__ import annotations
 
@@ -21,6 +21,17 @@ def variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
         if _is_variable(each) and each.opname not in ("LOAD_ATTR", "LOAD_METHOD")
         for name in _names(each)
     ).union(*(variable_uses(each) for each in code.co_consts if type(each) is types.CodeType))
+
+
+def only_pauses_or_logs(code: types.CodeType, name: str) -> bool:
+    """Return whether code loads a variable only for a pause or a log record, also in its inner functions."""
+    located, pauses = _located(code), pause_offsets(code)
+    records = _calls_of(located, {"debug", "info", "warning"})
+    loads = [(each, span) for each, span in located if _is_variable(each) and name in _names(each)]
+    inner = [each for each in code.co_consts if type(each) is types.CodeType]
+    return all(each.offset in pauses or _is_in(span, records) for each, span in loads) and all(
+        only_pauses_or_logs(each, name) for each in inner
+    )
 
 
 @functools.lru_cache(1024)

@@ -2,9 +2,10 @@
 
 These are globals, keys of small global dicts, and variables of closures. `assignments` watches them while calls run.
 
-An error on a correct program is a fault, so these do not count: flags such as `stop`, containers that the calls fill, secrets such as
-a token, the length of a pause, names that `cache_key` ignores, and variables that another function assigns, such as counters
-and models that are loaded on first use. Nor do other changes in place, or attributes of objects and modules.
+An error on a correct program is a fault, so these do not count: flags such as `stop`, containers that the calls fill,
+secrets such as a token, what is only logged or sets a pause, names that `cache_key` ignores, and variables that another
+function assigns, such as counters and models that are loaded on first use. Nor do other changes in place, or attributes of
+objects and modules.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.submission.definitions import definitions_in, functions_in, is_users_function
 from agentflow.execution.submission.settings_dicts import is_small_dict, keys_read, may_write
 from agentflow.introspection.bytecode import nested_code
-from agentflow.introspection.call_sites import variable_uses
+from agentflow.introspection.call_sites import only_pauses_or_logs
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals, assigned_outside
 from agentflow.introspection.parameter_writes import WRITES
@@ -231,8 +232,8 @@ class Variable:
     def _is_parameter(self) -> bool:
         """Whether the results depend on it. Read this only after a resubmission."""
         place, submitters = self.place, self.binding.resubmitters or ()
-        is_only_a_pause = not any((place.name, False) in variable_uses(fn.__code__) for fn in self._functions)
-        if is_only_a_pause or self._is_flag() or self._is_secret():
+        is_incidental = all(only_pauses_or_logs(fn.__code__, place.name) for fn in self._functions)
+        if is_incidental or self._is_flag() or self._is_secret():
             return False
         if type(place.holder) is CellType:  # a function beside the reader may assign it with `nonlocal`
             inner = [part for code in submitters for part in nested_code(code) if part not in submitters]

@@ -95,6 +95,9 @@ LOOPS = {
         for rate in 1, 2:
             runs.append(cluster.submit(lambda: hold() or factor()))
             until(lambda: held)""",
+    "logged and used": """
+        import logging
+        for rate in 1, 2: runs.append(cluster.map(lambda x: hold() or logging.debug(rate) or rate, [1]))""",
     "key": """
         rate = {}
         for rate["value"] in 1, 2: runs.append(cluster.map(lambda x: hold() or abs(rate["value"]), [1]))""",
@@ -137,6 +140,8 @@ def test_a_run_that_ended_between_the_assignment_and_the_next_submission_cannot_
         with pytest.raises(af.TaskFailed, match=MISTAKE):
             read()
     assert not first.ok
+    assert "a variable changed" in repr(first)
+    assert isinstance(first.exception(), af.TaskFailed)
     assert first.values_so_far() == {}
     assert first.table().error.notna().all()
     assert last.result() == [2] * 4
@@ -167,8 +172,11 @@ def test_the_calls_that_a_break_has_left_behind_fail_silently(caplog):
         program = Program(cluster)
         program.run("""
             def tax(amount): return (amount > 1 and hold()) or amount * rate
-            for rate in 1, 2:
-                for first in cluster.map(tax, [1, 2, 3] if rate == 1 else [1]): break
+            rate = 1
+            for first in cluster.map(tax, [1, 2]): break
+            until(lambda: held)
+            rate = 2
+            cluster.map(tax, [1]).result(timeout=SOON)
             go.set()
             until(lambda: cluster.attach("run-1")._progress.errors)""")
     assert not caplog.records
@@ -189,7 +197,7 @@ def test_the_cache_keeps_no_result_for_the_wrong_value(tmp_path, source):
     with af.Cluster(masters=1, workers=1, max_tasks=2, cache=tmp_path) as cluster:
         program = Program(cluster)
         names = program.run("@af.cache_key(ignore='hold')\n" + source)
-        program.finish()
+        assert program.finish()[0].exception() is not None
         for names["rate"] in 1, 2:
             assert cluster.map(names["tax"], [1] * 4).result(timeout=SOON) == [names["rate"]] * 4
 
@@ -270,6 +278,9 @@ CORRECT = {
 }
 
 ONLY_WARNED_OF = {
+    "logged": twice(
+        "log.debug(f'{batch}')\nreturn x", "batch = 1", "batch = 2", "from logging import root as log"
+    ),
     "pause": twice("time.sleep(delay)\nreturn x", "import time; delay = 0", "delay = 1e-6"),
     "token": twice("return len(token)", "token = 32 * 'a'", "token = 32 * 'b'"),
     "executor": TAX
