@@ -22,6 +22,8 @@ from agentflow._util.system.forks import free_in_children
 LINGER_SECS: Final = 0.5
 """Unused patches stay for this long, and at most twice as long, since applying them takes milliseconds."""
 
+LINGERING_THREAD: Final = "agentflow-unpatch"
+
 _MISSING: Final = object()
 
 _lock: Final = free_in_children(threading.RLock())
@@ -49,8 +51,7 @@ class Patches:
         self.holders: set[Hashable] = set()
         self._undo: dict[Hashable, Callable[[], object]] = {}
         self._applied: set[Hashable] = set()
-        self._lingering: dict[Hashable, tuple[threading.Thread, threading.Event]] = {}
-        """For each holder that lingers, the thread that will release it, and the event that ends that thread."""
+        self._lingering: dict[Hashable, _Lingering] = {}
         self._renewed: set[Hashable] = set()
 
     def hold(self, holder: Hashable) -> None:
@@ -64,7 +65,7 @@ class Patches:
             self.holders.discard(holder)
             self._renewed.discard(holder)
             if holder in self._lingering:
-                self._lingering.pop(holder)[1].set()
+                self._lingering.pop(holder).end()
             if not self.holders:
                 self._applied.clear()
                 self._undo_all()
@@ -74,27 +75,20 @@ class Patches:
         with _lock:
             self.holders.add(holder)
             self._renewed.add(holder)
-            if holder in self._lingering and self._lingering[holder][0].is_alive():  # a fork ends the thread
+            if holder in self._lingering and self._lingering[holder].is_alive():  # a fork ends the thread
                 return
-            wait = functools.partial(self._release_when_idle, holder, is_busy, released := threading.Event())
-            thread = threading.Thread(target=wait, name="agentflow-unpatch", daemon=True)
-            self._lingering[holder] = thread, released
+            thread = _Lingering(functools.partial(self._release_if_idle, holder, is_busy))
+            self._lingering[holder] = thread
             with contextlib.suppress(RuntimeError):  # the interpreter is exiting, so the changes may stay
                 thread.start()
 
-    def _release_when_idle(
-        self, holder: Hashable, is_busy: Callable[[], bool], released: threading.Event
-    ) -> None:
-        while not released.wait(LINGER_SECS):
-            with _lock:
-                if released.is_set():
-                    return
-                if is_busy():
-                    self._renewed.add(holder)
-                elif holder in self._renewed:
-                    self._renewed.remove(holder)
-                else:
-                    self.release(holder)
+    def _release_if_idle(self, holder: Hashable, is_busy: Callable[[], bool]) -> None:
+        if is_busy():
+            self._renewed.add(holder)
+        elif holder in self._renewed:
+            self._renewed.remove(holder)
+        else:
+            self.release(holder)
 
     def include(self, other: Patches) -> None:
         """Hold other patches for as long as these last."""
@@ -177,6 +171,27 @@ class Patches:
         for name in loaded:
             importlib.import_module(name)  # it waits if another thread is in the middle of that
         self.once(patch, patch, loaded)
+
+
+class _Lingering(threading.Thread):
+    """Calls `check` at intervals, under the lock."""
+
+    def __init__(self, check: Callable[[], None]) -> None:
+        super().__init__(name=LINGERING_THREAD, daemon=True)
+        self._check: Callable[[], None] | None = check
+        self._ended = threading.Event()
+
+    def end(self) -> None:
+        """Stop the calls. The caller has the lock."""
+        # Python may exit before this thread wakes, and would not clean up what it still refers to.
+        self._check = None
+        self._ended.set()
+
+    def run(self) -> None:
+        while not self._ended.wait(LINGER_SECS):
+            with _lock:
+                if self._check is not None:
+                    self._check()
 
 
 FOR_TASKS: Final = Patches()

@@ -14,6 +14,7 @@ import random
 import sys
 import threading
 import types
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -465,3 +466,15 @@ def test_the_hooks_on_randomness_come_only_with_a_cache():
     assert ("builtins.open" in changes, changes & of_cache) == (True, set())
     with small_cluster(cache="cache") as cluster:
         assert of_cache <= cluster.submit(hooked, cache=False).result(timeout=SOON)
+
+
+@in_fresh_process
+def test_a_released_holder_is_freed_before_the_thread_that_lingered_wakes():
+    patched, holder = Patches(), threading.Event()
+    patched.linger(holder, holder.is_set)
+    with contextlib.ExitStack() as stack:
+        stack.callback(sys.setswitchinterval, sys.getswitchinterval())
+        sys.setswitchinterval(SOON)  # as at exit, no other thread gets a turn
+        patched.release(holder)
+        holder = weakref.ref(holder)
+        assert holder() is None
