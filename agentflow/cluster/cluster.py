@@ -48,6 +48,7 @@ from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.unattended import report_dropped, report_dropped_futures
 from agentflow.cluster.runs.unread_failures import report_unread, report_unread_later, show_after_cells
+from agentflow.cluster.script_cleanup import keep_user_modules
 from agentflow.cluster.script_end import leave_all
 from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
 from agentflow.core.raft import RaftConfig
@@ -943,6 +944,7 @@ def close_all() -> None:
             cluster._close(shut_down=False, is_quiet=is_quiet)
 
 
+atexit.register(keep_user_modules)  # handlers run in reverse order
 atexit.register(close_all)
 atexit.register(_end_script)  # for a cluster that a thread has created after the main thread ended
 in_children(_open.clear)

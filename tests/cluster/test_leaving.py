@@ -2,6 +2,8 @@
 
 import asyncio
 import concurrent.futures
+import contextlib
+import gzip
 import signal
 import subprocess
 import sys
@@ -307,9 +309,15 @@ cluster = af.Cluster(1, 1)
 """
 
 
+@contextlib.contextmanager
 def start_script(folder, ending):
     command = [sys.executable, "-c", SCRIPT + ending]
-    return subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, cwd=folder, stdout=pipe, stderr=pipe, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
 
 
 def run_script(folder, ending):
@@ -366,3 +374,27 @@ cluster.submit(hang)
         process.send_signal(signal.SIGINT)
         _, errors = process.communicate(timeout=5 * SOON)
     assert (process.returncode, "KeyboardInterrupt" in errors) == (120, True)
+
+
+def test_the_open_files_of_a_script_are_complete_although_a_call_outlives_it(tmp_path):
+    (tmp_path / "helpers.py").write_text("""
+import threading
+notes, began = open("notes", "w"), threading.Event()
+def hang():
+    began.set()
+    threading.Event().wait()
+""")
+    ending = """
+import gzip
+from helpers import began, hang, notes
+packed = gzip.open("packed.gz", "wt")
+packed.write("rows"), notes.write("notes")
+del notes
+cluster.submit(lambda: hang())
+began.wait()
+1 / 0
+"""
+    status, errors = run_script(tmp_path, ending)
+    assert (status, errors.splitlines()[-1]) == (1, "ZeroDivisionError: division by zero")
+    assert gzip.decompress((tmp_path / "packed.gz").read_bytes()) == b"rows"
+    assert (tmp_path / "notes").read_text() == "notes"
