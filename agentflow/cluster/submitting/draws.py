@@ -47,7 +47,7 @@ class Draws:
         variables = []
         if table.placements or self._backend.sends_functions():
             variables = taken_as_variables(
-                table, command.functions, functools.partial(self._has_copies, table)
+                table.calls, command.ids, command.functions, functools.partial(self._has_copies, table)
             )
         draws = None
         if arguments or variables:

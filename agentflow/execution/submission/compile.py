@@ -627,7 +627,9 @@ def compile_growth(
     # These know tasks by their positions in the other workflow.
     table.settings = _with_seeds(settings._replace(seeds=None, watch=None, shared_draws=None), flow, table)
     arguments, table.with_generators = table.with_generators, []
-    variables = taken_as_variables(table, graph.functions, lambda _: True) if has_copies else []
+    variables = (
+        taken_as_variables(table.calls, graph.ids, graph.functions, lambda _: True) if has_copies else []
+    )
     submission = Submission(EarlierRuns(), is_cached=is_cached and not table.settings.seeds)
     table.settings = table.settings._replace(shared_draws=shared_draws(arguments, variables, submission))
     return msgspec.structs.replace(graph, order=_ranks(graph)), table

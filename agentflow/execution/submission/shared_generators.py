@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling import Call
 from agentflow.core.task_ids import ParsedId
@@ -34,9 +34,6 @@ from agentflow.execution.task_context.copied_variables import Copied, CopiedVari
 from agentflow.execution.task_context.streams import stream_of
 from agentflow.ids import TaskId
 from agentflow.introspection.own_generators import generators_in, looks_newly_seeded, state_digest
-
-if TYPE_CHECKING:
-    from agentflow.execution.submission.compile import CallTable
 
 MIN_PRUNED: Final = 64
 """The number of remembered generators from which those that the program has dropped are forgotten."""
@@ -97,16 +94,19 @@ def taken_as_arguments(calls: Sequence[Call | None], tasks: Sequence[TaskId]) ->
 
 
 def taken_as_variables(
-    table: CallTable, functions: Sequence[int], has_copies: Callable[[int], bool]
+    calls: Sequence[Call | None],
+    tasks: Sequence[TaskId],
+    functions: Sequence[int],
+    has_copies: Callable[[int], bool],
 ) -> list[Taken]:
     """Return the variables that hold generators, of the functions whose calls get copies of them.
 
     `functions` has the number of each call's function, unless that is the same for all. `has_copies` takes a position.
     """
-    positions: dict[int, Any] = defaultdict(list) if functions else {0: range(len(table.calls))}
+    positions: dict[int, Any] = defaultdict(list) if functions else {0: range(len(calls))}
     for position, number in enumerate(functions):
         positions[number].append(position)
-    search = _VariableSearch(table)
+    search = _VariableSearch(calls, tasks)
     for of_function in filter(None, positions.values()):
         # The closures of a function, or the objects of a method, are alike in whether they have generators.
         if has_copies(of_function[0]) and search.variables_of(of_function[0]):
@@ -116,23 +116,23 @@ def taken_as_variables(
 
 
 class _VariableSearch:
-    """Collects the variables of a table's calls that hold generators."""
+    """Collects the variables of a workflow's calls that hold generators."""
 
-    def __init__(self, table: CallTable) -> None:
+    def __init__(self, calls: Sequence[Call | None], tasks: Sequence[TaskId]) -> None:
         self.taken: dict[int, Taken] = {}
         """By the `id` of a variable's value."""
-        self._table = table
+        self._calls, self._tasks = calls, tasks
         self._of_code: dict[tuple[int, ...], list[Taken]] = {}
 
     def add(self, position: int) -> None:
         """Count the calls of a task among the takers of their variables."""
-        if (call := self._table.calls[position]) is not None:
+        if (call := self._calls[position]) is not None:
             for each in self.variables_of(position):
-                each.takers.extend(takers_of(call, position, self._table.name_at(position)))
+                each.takers.extend(takers_of(call, position, self._tasks[position]))
 
     def variables_of(self, position: int) -> list[Taken]:
         """Return the variables of a task's function, and of the functions among its arguments."""
-        if (call := self._table.calls[position]) is None:
+        if (call := self._calls[position]) is None:
             return []
         callee = unwrapped(call.fn)
         passed = [each for each in (*call.args, *call.kwargs.values()) if type(each) is FunctionType]
