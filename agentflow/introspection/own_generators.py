@@ -120,9 +120,8 @@ def state_digest(generator: Any) -> bytes:
     state: Any
     if isinstance(generator, random.Random):
         state = generator.getstate()
-        if (
-            type(state) is tuple and len(state) == 3 and type(state[1]) is tuple
-        ):  # a subclass may have another
+        # A subclass may have another kind of state.
+        if type(state) is tuple and len(state) == 3 and type(state[1]) is tuple:
             state = array("Q", state[1])
     elif is_of_torch(generator):
         state = bytes(generator.get_state().tolist())

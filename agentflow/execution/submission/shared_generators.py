@@ -220,13 +220,13 @@ def shared_draws(
     shares: dict[bytes, DrawShare] = {}
     originals: dict[int, Any] = {}
     of_variables = {id(generator) for each in variables for generator in each.generators}
-    for generator, taker, heir in _by_generator(taken):
+    for generator, is_alone, heir in _by_generator(taken):
         digest = state_digest(generator)
         use = submission.earlier.take(generator, digest, submission.seeds)
         # A task passes on its own argument. While that is veiled, the copies are not made from its stream.
         if (stream := stream_of(generator)) is not None and stream.digest == digest:
             use += stream.seed
-        if use or taker is None:
+        if use or not is_alone:
             shares[digest] = DrawShare(use + salt, None if use else heir)
             originals[id(generator)] = generator
         elif id(generator) in of_variables:  # a process gives streams to all of these, if any is shared
@@ -239,8 +239,8 @@ def shared_draws(
     return SharedDraws(shares, in_arguments, in_variables, originals=originals)
 
 
-def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, Taker | None, Place | None]]:
-    """Yield each generator with the call that takes it, if that is only one, and with its heir."""
+def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, bool, Place | None]]:
+    """Yield each generator, whether only one call takes it, and its heir."""
     holders: defaultdict[int, list[tuple[Taken, int]]] = defaultdict(list)
     for each in taken:
         for index, generator in enumerate(each.generators):
@@ -253,4 +253,4 @@ def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, Taker | None, Place
         # A generator that several values hold has no position of its own.
         count = len(generators) if len(found) == 1 else 1
         heir = heir_among(first, calls, index, count, lambda: takers[index].place)  # noqa: B023
-        yield generators[index], first if is_alone else None, heir
+        yield generators[index], is_alone, heir
