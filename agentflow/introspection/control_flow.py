@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from agentflow.introspection.bytecode import Instruction
+from agentflow.introspection.reach import walk
 
 WITH_ENTRIES: Final = ("BEFORE_WITH", "BEFORE_ASYNC_WITH", "LOAD_SPECIAL")
 
@@ -28,16 +29,16 @@ _STATEMENT_ENDS: Final = (
 )
 
 
-def position_at(steps: Sequence[Instruction], offset: int) -> int:
+def _position_at(steps: Sequence[Instruction], offset: int) -> int:
     """Return the position of the first instruction from an offset in the bytecode."""
     return bisect.bisect_left(steps, offset, key=operator.attrgetter("offset"))
 
 
-def successors(steps: Sequence[Instruction], at: int) -> list[int]:
+def _successors(steps: Sequence[Instruction], at: int) -> list[int]:
     """Return the positions that can follow an instruction directly, unless it raises."""
     step = steps[at]
     following = [] if step.opname.startswith(_NO_FALL_THROUGH) else [at + 1]
-    return [*following, position_at(steps, step.argval)] if step.is_jump else following
+    return [*following, _position_at(steps, step.argval)] if step.is_jump else following
 
 
 def reachable(
@@ -46,14 +47,11 @@ def reachable(
     is_last: Callable[[Instruction], bool] = lambda _: False,
 ) -> set[int]:
     """Return some positions and all that can follow them without an exception. A path ends where `is_last` is true."""
-    found: set[int] = set()
-    waiting = list(starts)
-    while waiting:
-        at = waiting.pop()
-        if at not in found:
-            found.add(at)
-            waiting += [] if is_last(steps[at]) else successors(steps, at)
-    return found
+
+    def following(at: int) -> list[int]:
+        return [] if is_last(steps[at]) else _successors(steps, at)
+
+    return set(walk(starts, following, key=int))
 
 
 def statement_start(steps: Sequence[Instruction], at: int) -> int:

@@ -14,6 +14,7 @@ import functools
 import re
 import sys
 import threading
+import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import BuiltinFunctionType, CellType, CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -113,15 +114,6 @@ def _is_data(value: Any) -> bool:
     return not is_code or is_users_function(value)
 
 
-def _callers_in(namespace: dict[str, Any]) -> Iterator[CodeType]:
-    """Yield the code that this thread is running with some globals."""
-    frame: FrameType | None = sys._getframe()
-    while frame is not None:
-        if frame.f_globals is namespace:
-            yield frame.f_code
-        frame = frame.f_back
-
-
 class Binding:
     """The value that a place had at one or several submissions. Any thread may use it; `_lock` guards the comparison.
 
@@ -141,7 +133,10 @@ class Binding:
 
     def note_resubmission(self, place: Place) -> None:
         """Record that this thread submits the function again."""
-        self.resubmitters = tuple(_callers_in(place.reader.__globals__))
+        frames = (frame for frame, _ in traceback.walk_stack(sys._getframe()))
+        self.resubmitters = tuple(
+            frame.f_code for frame in frames if frame.f_globals is place.reader.__globals__
+        )
 
     def has_changed(self) -> bool:
         """Return whether the place certainly has another value. Each new object is compared once."""
