@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Mapping
+from typing import Final
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.backends.backend import Backend
@@ -23,13 +24,18 @@ from agentflow.execution.task_context.call_streams import SharedDraws
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import TaskId
 
+_OF_ALL_CLUSTERS: Final = EarlierRuns()
+"""A generator outlives a cluster, as when a function opens one each time it is called."""
+
 
 class Draws:
     """The generators that the runs of one cluster have taken. Any thread may use it."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
-        self._earlier = EarlierRuns()
+        # A simulation must repeat an earlier one that had the same seed.
+        self._earlier = EarlierRuns() if backend.moves_time else _OF_ALL_CLUSTERS
+        self._cluster = object()
         self._counting = free_in_children(threading.Lock())
         """Guards the `times_taken` of the runs."""
 
@@ -52,7 +58,7 @@ class Draws:
         draws = None
         if arguments or variables:
             seeds = hash(tuple(seeds_of(flow).values())) if table.settings.seeds else None
-            submission = Submission(self._earlier, seeds, table.cache is not None)
+            submission = Submission(self._earlier, seeds, table.cache is not None, self._cluster)
             draws = shared_draws(arguments, variables, submission)
         uses = {table.position[task]: use for task, source in sources.items() if (use := self._take(*source))}
         if uses:

@@ -5,7 +5,7 @@ A generator's heir, which keeps its state, is the call that would get the same n
 - the only call that takes it, or the first of several tasks that are not items of a map;
 - of a list that has a generator for each call, the call at the same position.
 
-It has no heir if an earlier run has taken it, unless the program has seeded it again since.
+It has no heir if an earlier run has taken it, also on another cluster, unless the program has seeded it again since.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.system.forks import free_in_children
 from agentflow.core.scheduling import Call
 from agentflow.core.task_ids import ParsedId
 from agentflow.core.values.references import other_references
@@ -158,22 +159,22 @@ def heir_among(
 
 
 class EarlierRuns:
-    """Counts the runs of one cluster that have taken each generator. Any thread may use it; `_lock` guards it."""
+    """Counts the runs that have taken each generator. Any thread may use it; `_lock` guards it."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = free_in_children(threading.Lock())
         self._uses: dict[int, _Uses] = {}
         self._pruned_at = MIN_PRUNED
 
-    def take(self, generator: Any, digest: bytes, seeds: int | None) -> int:
+    def take(self, generator: Any, digest: bytes, submission: Submission, *, is_alone: bool) -> int:
         """Return the `DrawShare.use` of a run. Runs with the same `Submission.seeds` get the same."""
+        seeds, cluster = submission.seeds, submission.cluster
         with self._lock:
             uses = self._uses.get(id(generator))
-            # A generator that has only been advanced continues the sequence from which the first run has drawn.
-            if uses is None or (uses.digest != digest and looks_newly_seeded(generator)):
+            if uses is None or uses.is_seeded_again(digest, cluster, is_alone=is_alone):
                 self._prune()
-                uses = self._uses[id(generator)] = _Uses([generator], digest)
-            uses.digest = digest
+                uses = self._uses[id(generator)] = _Uses([generator], digest, cluster)
+            uses.digest, uses.cluster = digest, cluster
             use = uses.count if seeds is None else uses.of_seeds.setdefault(seeds, uses.count)
             uses.count += use == uses.count
             return use
@@ -189,8 +190,15 @@ class _Uses:
     box: list[Any]
     """The generator. Those of NumPy cannot be referenced weakly."""
     digest: bytes
+    cluster: object
     count: int = 0
     of_seeds: dict[int, int] = field(default_factory=dict)
+
+    def is_seeded_again(self, digest: bytes, cluster: object, *, is_alone: bool) -> bool:
+        """Return whether the program has seeded the generator since the last run, and has not merely advanced it."""
+        # The same seed again leaves no trace. A program that starts over on a new cluster expects a single call to repeat.
+        may_be = digest != self.digest or (is_alone and cluster is not self.cluster)
+        return may_be and looks_newly_seeded(self.box[0])
 
 
 class Submission(NamedTuple):
@@ -204,11 +212,14 @@ class Submission(NamedTuple):
         Identifies the run's `task_seed=`, with which a second submission must repeat the first.
     is_cached : bool
         Whether the run has a cache.
+    cluster : object
+        Stands for the run's cluster, without keeping it alive.
     """
 
     earlier: EarlierRuns
     seeds: int | None = None
     is_cached: bool = False
+    cluster: object = None
 
 
 def shared_draws(
@@ -222,7 +233,7 @@ def shared_draws(
     of_variables = {id(generator) for each in variables for generator in each.generators}
     for generator, is_alone, heir in _by_generator(taken):
         digest = state_digest(generator)
-        use = submission.earlier.take(generator, digest, submission.seeds)
+        use = submission.earlier.take(generator, digest, submission, is_alone=is_alone)
         # A task passes on its own argument. While that is veiled, the copies are not made from its stream.
         if (stream := stream_of(generator)) is not None and stream.digest == digest:
             use += stream.seed

@@ -13,7 +13,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.submission.shared_generators import MIN_PRUNED, EarlierRuns
+from agentflow.execution.submission.shared_generators import MIN_PRUNED, EarlierRuns, Submission
 from agentflow.execution.task_context.streams import give_stream, lift_veil
 
 COUNT = 6
@@ -189,6 +189,39 @@ def test_a_generator_that_the_program_advances_between_submissions_repeats_nothi
     assert len(set(drawn)) == 5 * COUNT
 
 
+def on_a_new_cluster(draws):
+    with af.Cluster(1, 1) as cluster:
+        return draws(cluster).result(timeout=SOON)
+
+
+@pytest.mark.parametrize("kind", [random.Random, np.random.default_rng])
+def test_a_map_does_not_repeat_the_draws_of_an_earlier_cluster(kind):
+    market = Market(kind(0))
+    first, second = (on_a_new_cluster(lambda on: on.map(trial, range(COUNT), market=market)) for _ in "12")
+    assert len({*first, *second}) == 2 * COUNT
+
+
+def test_a_single_call_does_not_repeat_the_draws_of_an_earlier_cluster():
+    market = Market()
+    first, second = (on_a_new_cluster(lambda on: on.submit(trial, 0, market)) for _ in "12")
+    assert first == Market().rng.random() != second
+
+
+@pytest.mark.parametrize("kind", [random.Random, np.random.RandomState])
+def test_a_generator_that_gets_the_same_seed_before_each_cluster_gives_the_numbers_of_a_loop(kind):
+    market = Market(kind())
+    for _ in range(2):
+        market.rng.seed(0)
+        assert on_a_new_cluster(lambda on: on.submit(trial, 0, market)) == kind(0).random()
+
+
+def test_simulations_repeat_each_other_with_one_generator():
+    market = Market()
+    simulations = [af.Simulation(workers=1, seed=1) for _ in range(2)]
+    first, second = (sim.map(trial, range(COUNT), market=market).result() for sim in simulations)
+    assert first == second
+
+
 def test_the_numbers_are_the_same_on_every_executor_and_in_a_retry(live):
     def draws(executor):
         return live.map(trial, range(COUNT), market=Market(), executor=executor)
@@ -341,10 +374,11 @@ def test_calls_draw_different_numbers_from_a_generator_of_pytorch(live):
     assert len(set(run.result())) == COUNT
 
 
-def test_a_cluster_forgets_the_generators_that_the_program_has_dropped():
+def test_the_generators_that_the_program_has_dropped_are_forgotten():
     earlier, kept = EarlierRuns(), random.Random()
-    assert earlier.take(kept, b"", None) == 0
+    take = functools.partial(earlier.take, digest=b"", submission=Submission(earlier), is_alone=True)
+    assert take(kept) == 0
     for _ in range(10 * MIN_PRUNED):
-        assert earlier.take(random.Random(), b"", None) == 0
-    assert earlier.take(kept, b"", None) == 1
+        assert take(random.Random()) == 0
+    assert take(kept) == 1
     assert len(earlier._uses) <= MIN_PRUNED + 1
