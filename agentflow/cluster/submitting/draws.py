@@ -29,12 +29,13 @@ _OF_ALL_CLUSTERS: Final = EarlierRuns()
 
 
 class Draws:
-    """The generators that the runs of one cluster have taken. Any thread may use it."""
+    """Keeps the draws of one cluster's calls apart. Any thread may use it."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         # A simulation must repeat an earlier one that had the same seed.
         self._earlier = EarlierRuns() if backend.moves_time else _OF_ALL_CLUSTERS
+        self._earlier.prune()
         self._cluster = object()
         self._counting = free_in_children(threading.Lock())
         """Guards the `times_taken` of the runs."""

@@ -172,17 +172,22 @@ class EarlierRuns:
         with self._lock:
             uses = self._uses.get(id(generator))
             if uses is None or uses.is_seeded_again(digest, cluster, is_alone=is_alone):
-                self._prune()
+                if len(self._uses) >= self._pruned_at:
+                    self._prune()
                 uses = self._uses[id(generator)] = _Uses([generator], digest, cluster)
             uses.digest, uses.cluster = digest, cluster
             use = uses.count if seeds is None else uses.of_seeds.setdefault(seeds, uses.count)
             uses.count += use == uses.count
             return use
 
+    def prune(self) -> None:
+        """Forget the generators that the program has dropped."""
+        with self._lock:
+            self._prune()
+
     def _prune(self) -> None:
-        if len(self._uses) >= self._pruned_at:
-            self._uses = {key: uses for key, uses in self._uses.items() if other_references(uses.box)}
-            self._pruned_at = max(MIN_PRUNED, 2 * len(self._uses))
+        self._uses = {key: uses for key, uses in self._uses.items() if other_references(uses.box)}
+        self._pruned_at = max(MIN_PRUNED, 2 * len(self._uses))
 
 
 @dataclass(slots=True)

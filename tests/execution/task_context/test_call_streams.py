@@ -6,11 +6,12 @@ import functools
 import pickle
 import random
 import threading
+import weakref
 
 import numpy as np
 import pandas as pd
 import pytest
-from polling import SOON
+from polling import SOON, until_collected
 
 import agentflow as af
 from agentflow.execution.submission.shared_generators import MIN_PRUNED, EarlierRuns, Submission
@@ -213,6 +214,15 @@ def test_a_generator_that_gets_the_same_seed_before_each_cluster_gives_the_numbe
     for _ in range(2):
         market.rng.seed(0)
         assert on_a_new_cluster(lambda on: on.submit(trial, 0, market)) == kind(0).random()
+
+
+def test_a_new_cluster_frees_the_dropped_generators_of_an_earlier_one():
+    markets = [Market(random.Random(0))]
+    market, generator = weakref.ref(markets[0]), weakref.ref(markets[0].rng)
+    on_a_new_cluster(lambda on: on.submit(trial, 0, markets.pop()))
+    until_collected(market)
+    af.Cluster(1, 1).close()
+    assert generator() is None
 
 
 def test_simulations_repeat_each_other_with_one_generator():
