@@ -166,12 +166,12 @@ class EarlierRuns:
         self._uses: dict[int, _Uses] = {}
         self._pruned_at = MIN_PRUNED
 
-    def take(self, generator: Any, digest: bytes, submission: Submission, *, is_alone: bool) -> int:
+    def take(self, generator: Any, digest: bytes, submission: Submission, *, is_for_one_call: bool) -> int:
         """Return the `DrawShare.use` of a run. Runs with the same `Submission.seeds` get the same."""
         seeds, cluster = submission.seeds, submission.cluster
         with self._lock:
             uses = self._uses.get(id(generator))
-            if uses is None or uses.is_seeded_again(digest, cluster, is_alone=is_alone):
+            if uses is None or uses.is_seeded_again(digest, cluster, is_for_one_call=is_for_one_call):
                 if len(self._uses) >= self._pruned_at:
                     self._prune()
                 uses = self._uses[id(generator)] = _Uses([generator], digest, cluster)
@@ -199,10 +199,10 @@ class _Uses:
     count: int = 0
     of_seeds: dict[int, int] = field(default_factory=dict)
 
-    def is_seeded_again(self, digest: bytes, cluster: object, *, is_alone: bool) -> bool:
+    def is_seeded_again(self, digest: bytes, cluster: object, *, is_for_one_call: bool) -> bool:
         """Return whether the program has seeded the generator since the last run, and has not merely advanced it."""
-        # The same seed again leaves no trace. A program that starts over on a new cluster expects a single call to repeat.
-        may_be = digest != self.digest or (is_alone and cluster is not self.cluster)
+        # The same seed again leaves no trace. On a new cluster, assume it if the generator is meant for one call.
+        may_be = digest != self.digest or (is_for_one_call and cluster is not self.cluster)
         return may_be and looks_newly_seeded(self.box[0])
 
 
@@ -236,9 +236,9 @@ def shared_draws(
     shares: dict[bytes, DrawShare] = {}
     originals: dict[int, Any] = {}
     of_variables = {id(generator) for each in variables for generator in each.generators}
-    for generator, is_alone, heir in _by_generator(taken):
+    for generator, is_alone, is_for_one_call, heir in _by_generator(taken):
         digest = state_digest(generator)
-        use = submission.earlier.take(generator, digest, submission, is_alone=is_alone)
+        use = submission.earlier.take(generator, digest, submission, is_for_one_call=is_for_one_call)
         # A task passes on its own argument. While that is veiled, the copies are not made from its stream.
         if (stream := stream_of(generator)) is not None and stream.digest == digest:
             use += stream.seed
@@ -255,8 +255,8 @@ def shared_draws(
     return SharedDraws(shares, in_arguments, in_variables, originals=originals)
 
 
-def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, bool, Place | None]]:
-    """Yield each generator, whether only one call takes it, and its heir."""
+def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, bool, bool, Place | None]]:
+    """Yield each generator, whether only one call takes it, whether it is meant for one call, and its heir."""
     holders: defaultdict[int, list[tuple[Taken, int]]] = defaultdict(list)
     for each in taken:
         for index, generator in enumerate(each.generators):
@@ -269,4 +269,5 @@ def _by_generator(taken: list[Taken]) -> Iterator[tuple[Any, bool, Place | None]
         # A generator that several values hold has no position of its own.
         count = len(generators) if len(found) == 1 else 1
         heir = heir_among(first, calls, index, count, lambda: takers[index].place)  # noqa: B023
-        yield generators[index], is_alone, heir
+        has_position = first.is_item and heir is not None
+        yield generators[index], is_alone, is_alone or has_position, heir

@@ -216,6 +216,25 @@ def test_a_generator_that_gets_the_same_seed_before_each_cluster_gives_the_numbe
         assert on_a_new_cluster(lambda on: on.submit(trial, 0, market)) == kind(0).random()
 
 
+def test_a_shared_list_that_gets_the_same_seeds_before_each_cluster_gives_the_numbers_of_a_loop():
+    markets = [Market(random.Random()) for _ in range(COUNT)]
+
+    def draws(on):
+        return on.map(lambda n, markets: trial(n, markets[n]), range(COUNT), markets=markets)
+
+    for _ in range(2):
+        for seed, market in enumerate(markets):
+            market.rng.seed(seed)
+        assert on_a_new_cluster(draws) == [random.Random(seed).random() for seed in range(COUNT)]
+
+
+def test_the_tasks_of_a_workflow_do_not_repeat_the_draws_of_an_earlier_cluster():
+    flow, market = af.Workflow(), Market(random.Random(0))
+    flow.add(list, [flow.add(trial, n, market) for n in range(COUNT)])
+    first, second = (on_a_new_cluster(lambda on: on.submit(flow)) for _ in "12")
+    assert len({*first, *second}) == 2 * COUNT
+
+
 def test_a_new_cluster_frees_the_dropped_generators_of_an_earlier_one():
     markets = [Market(random.Random(0))]
     market, generator = weakref.ref(markets[0]), weakref.ref(markets[0].rng)
@@ -386,7 +405,7 @@ def test_calls_draw_different_numbers_from_a_generator_of_pytorch(live):
 
 def test_the_generators_that_the_program_has_dropped_are_forgotten():
     earlier, kept = EarlierRuns(), random.Random()
-    take = functools.partial(earlier.take, digest=b"", submission=Submission(earlier), is_alone=True)
+    take = functools.partial(earlier.take, digest=b"", submission=Submission(earlier), is_for_one_call=True)
     assert take(kept) == 0
     for _ in range(10 * MIN_PRUNED):
         assert take(random.Random()) == 0
