@@ -194,7 +194,7 @@ class _Rows:
             return self._context.copy_all(source[key]) if source is self._stored else source[key]
 
     def get(self, key: Any, default: Any = None, /) -> Any:
-        return self[key] if key in self else default  # noqa: SIM401
+        return self[key] if key in self else default
 
     def whole(self) -> Any:
         """Return the complete copy, which contains the rows that were copied before."""
