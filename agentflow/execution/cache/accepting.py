@@ -208,7 +208,7 @@ class _History:
         if own < self._results.total():
             return (
                 "the other results under its name are those of another function, script or notebook, or were stored "
-                f"by release 0.8 or earlier. If they are its own, {_START_AGAIN}"
+                f"before its file was moved, or by release 0.9 or earlier. If they are its own, {_START_AGAIN}"
             )
         if own:
             return "it has not changed since its results were stored"

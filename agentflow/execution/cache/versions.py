@@ -14,6 +14,7 @@ import functools
 import inspect
 import math
 import os
+import sys
 import time
 import types
 import zlib
@@ -37,6 +38,7 @@ from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.part_names import code_part, is_package_part
 from agentflow.execution.cache.survey import Reach, Survey, parts_of
 from agentflow.execution.submission.arguments import Wrapper, unwrapped
+from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.cells import program_path
 from agentflow.introspection.code_reading import reading_of
 from agentflow.objects.value_files import Damaged
@@ -162,8 +164,10 @@ def identity_of(fn: Any) -> bytes:
         # All lambdas have one name, and another lambda is no edit of this one.
         member = reading_of(fn.__code__).digest.hex()
     module = str(getattr(named, "__module__", ""))
-    program = os.path.basename(program_path()) if module == "__main__" else ""
-    return digest_of(ascii((program, module, named.__qualname__, member)))
+    # Two projects may share a cache, and each have a `main.py` or a `utils.py`.
+    file = program_path() if module == "__main__" else module_attribute(sys.modules.get(module), "__file__")
+    place = os.path.realpath(file) if isinstance(file, str) else ""
+    return digest_of(ascii((place, module, named.__qualname__, member)))
 
 
 def describe(code: Any, fingerprinter: Fingerprinter, reaches: Iterable[Reach]) -> Version:

@@ -1,6 +1,7 @@
 """After `accept_edit`, a function has the results from before its last edit, and no others."""
 
 import functools
+import importlib.util
 import sys
 from contextlib import closing
 
@@ -250,10 +251,27 @@ def test_a_function_of_the_same_name_in_another_script_or_scope_is_no_earlier_ve
     def ask(text):
         return text
 
-    cluster.map(in_script("a.py"), ITEMS).wait()
-    for other in (in_script("b.py", **NEW_PROMPT), ask):
-        with pytest.raises(af.InvalidConfig, match="another function, script or notebook"):
-            cluster.cache.accept_edit(other)
+    cluster.map(in_script("one/a.py"), ITEMS).wait()
+    for script in ("one/b.py", "two/a.py"):
+        for other in (in_script(script, **NEW_PROMPT), ask):
+            with pytest.raises(af.InvalidConfig, match="another function, script or notebook"):
+                cluster.cache.accept_edit(other)
+
+
+def test_a_module_of_the_same_name_in_another_project_is_no_earlier_version(cluster, tmp_path, monkeypatch):
+    def label_in(project, body):
+        (tmp_path / project).mkdir(exist_ok=True)
+        (file := tmp_path / project / "af_labels.py").write_text(f"def label(text): {body}")
+        spec = importlib.util.spec_from_file_location("af_labels", file)
+        monkeypatch.setitem(sys.modules, "af_labels", module := importlib.util.module_from_spec(spec))
+        spec.loader.exec_module(module)
+        return module.label
+
+    for project in ("mood", "language"):
+        cluster.map(label_in(project, f"return {project!r}"), ["x"]).wait()
+    cluster.cache.accept_edit(edited := label_in("mood", "assert text; return 'mood'"))
+    run = cluster.map(edited, ["x"])
+    assert (run.result(), len(cached_tasks(run))) == (["mood"], 1)
 
 
 def test_nothing_to_accept_is_an_error_that_says_why(book, cluster):
@@ -276,7 +294,7 @@ def test_results_without_a_version_can_be_accepted_after_one_submission_of_their
     cluster.map(old, ITEMS).wait()
     folder = cluster.cache._folder
     folder.remove(*[each.entry.key for each in folder.entries_where(lambda entry: not entry.task)])
-    with pytest.raises(af.InvalidConfig, match=r"release 0\.8"):
+    with pytest.raises(af.InvalidConfig, match=r"release 0\.9"):
         cluster.cache.accept_edit(new)
     cluster.map(old, ITEMS).wait()
     cluster.cache.accept_edit(new)
