@@ -8,13 +8,23 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import sys
 import time
 from collections.abc import Mapping
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 Changes: TypeAlias = dict[str, str | None]
 """The new value of each variable, or None if it was deleted."""
+
+OF_A_SESSION: Final = re.compile(
+    r"_|(OLD)?PWD|SHLVL|COLUMNS|LINES|STY|WINDOWID|GPG_TTY|KERNEL_ID|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID|WT_SESSION"
+    r"|PYTEST_CURRENT_TEST|TERM_SESSION_ID|(JPY|SSH|ITERM|VSCODE|XDG_SESSION)_.*|TMUX.*"
+)
+"""Variables that differ between kernels or terminals, and configure nothing.
+
+One that is missing here costs a home a process, or the cache its results.
+"""
 
 
 def variables_here() -> dict[str, str]:

@@ -33,6 +33,7 @@ from agentflow.core.scheduling.batch_sizes import batch_sizes_in
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.accepted_variables import changed_variables
 from agentflow.execution.cache.accepting import is_acceptable
 from agentflow.execution.cache.entry_files import Entry, digest_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in
@@ -389,7 +390,9 @@ class _Map:
             )
         keys, task = self._plan.keys, self._tasks[item.at]
         if stale := find_entries(keys, [self._plan.wanted[task]], is_used=False).get(self._plan.wanted[task]):
-            return _Explanation(stale_reason(keys, stale.entry), f"{cancel} undo that change")
+            is_variable = changed_variables(self._folder, stale.entry)
+            advice = self._how_to_accept() if is_variable else f"{cancel} undo that change"
+            return _Explanation(stale_reason(keys, stale.entry), advice)
         call = keys.calls[task]
         inputs = call.inputs(self._plan.receipt)
         changes = changes_since(result.entry, call, inputs, self._fn)
@@ -401,8 +404,7 @@ class _Map:
                 "item has its own result",
             )
         if is_acceptable(self._folder, result.entry, result.step.version, call, inputs):
-            line = f"{variable_of(self._cluster, 'cluster')}.cache.accept_edit({_expression_of(self._fn)})"
-            advice = f"If that does not affect them, cancel the run, and type this before you submit it again: {line}"
+            advice = self._how_to_accept()
         else:
             advice = (
                 f"{cancel} undo that change. A variable or parameter that never affects the result, such as a password, "
@@ -410,6 +412,12 @@ class _Map:
             )
         reason = listed([change.text for change in changes])
         return _Explanation(reason, advice, is_about_argument=named_kinds[:1] == [ChangeKind.NAMED_ARGUMENT])
+
+    def _how_to_accept(self) -> str:
+        line = f"{variable_of(self._cluster, 'cluster')}.cache.accept_edit({_expression_of(self._fn)})"
+        return (
+            f"If that does not affect them, cancel the run, and type this before you submit it again: {line}"
+        )
 
 
 def _covered(spans: dict[int, int | None], count: int) -> int:

@@ -24,6 +24,7 @@ An entry may vanish at any time. Its value then counts as lost, and is recompute
 `outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that
 unasked when a slow map repeats most of its tasks.
 `versions` notes each state of a function that a run has called, and `accepting` lets one state have the results of another.
+`accepted_variables` does the same for the environment variables that libraries look up.
 
 `folder` stores and evicts entries. They are records in files of many (`packs`), which `pack_set` merges and `pack_index`
 searches; a large value has a file of its own (`entry_files`). `private_files` checks who can have written a file.

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
@@ -18,6 +17,7 @@ from agentflow._util.text import plural, seconds
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.accepted_variables import VariableChange, changed_variables, notes_accepting
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.keys import VERSIONS, CallKey, KeyChecksums, Surveyor
@@ -38,6 +38,8 @@ from agentflow.execution.submission.arguments import unwrapped
 
 _START_AGAIN: Final = "undo the edit, submit the earlier code once, edit it again, and call accept_edit"
 
+_ONCE: Final = "Remove the call of accept_edit, or it will accept your next edit too."
+
 _Edit: TypeAlias = frozenset[tuple[str, int | None, int | None]]
 """The name of each part that differs between two versions, with its checksum before and after."""
 
@@ -51,6 +53,14 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
     new = _version_of(fn, folder, name)
     folder.refresh()
     history = _History(folder, name_of(fn), new)
+    # If results of the present code have another value, the variable has changed after the code.
+    own = history.results_of([new.digest])
+    accepted = history.results_of(history.accepted_for(new.digest))
+    changes = next(filter(None, (changed_variables(folder, entry) for entry in [*own, *accepted[:1]])), [])
+    if changes:
+        folder.prepare()
+        folder.write_all(notes_accepting(folder, changes, [*own, *accepted]), max_bytes)
+        return f"Accepted for {name} that {listed(_variables(changes))}. {_ONCE}"
     if any(acceptances(folder, new.digest)):
         count = plural(history.results_accepted_for(new.digest), "earlier result")
         return f"The last edit of {name} was accepted already, with {count}. Nothing has changed."
@@ -62,12 +72,14 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
     # It becomes the most recently used version, since the next edit may come before any run.
     if read_note(folder, key := version_key(new.identity, new.in_key), Version) is None:
         notes.append(note(key, fn, new))
+    earlier = history.results_of([old.version.digest, *history.accepted_for(old.version.digest)])
+    if earlier and (changes := changed_variables(folder, earlier[0])):
+        notes += notes_accepting(folder, changes, earlier)
     folder.write_all(notes, max_bytes)
     return (
-        f"Accepted the edit of {name}: {_changes(old.version, new)} since it was submitted "
-        f"{seconds(time.time() - old.used)} ago. Calls with the same arguments and files get its "
-        f"{plural(history.results_accepted_for(new.digest), 'earlier result')}. "
-        "Remove the call of accept_edit, or it will accept your next edit too."
+        f"Accepted the edit of {name}: {', '.join([_changes(old.version, new), *_variables(changes)])} since it was "
+        f"submitted {seconds(time.time() - old.used)} ago. Calls with the same arguments and files get its "
+        f"{plural(history.results_accepted_for(new.digest), 'earlier result')}. {_ONCE}"
     )
 
 
@@ -99,13 +111,13 @@ def _version_of(fn: Any, folder: CacheFolder, name: str) -> Version:
 
 
 class _Known(NamedTuple):
-    """A version under all its wrappers: their `Acceptance.in_keys`, its first and last submission, and its number of results."""
+    """A version under all its wrappers: their `Acceptance.in_keys`, its first and last submission, and its results."""
 
     version: Version
     in_keys: list[tuple[bytes, bytes]]
     created: float
     used: float
-    results: int
+    results: list[Entry]
 
 
 class _History:
@@ -114,7 +126,10 @@ class _History:
     def __init__(self, folder: CacheFolder, name: str, new: Version) -> None:
         self._folder, self._new = folder, new
         entries = folder.entries_where(lambda entry: entry.function == name)
-        self._results = Counter(_parts_in(found) for found in entries if found.entry.checksums)
+        self._results: dict[frozenset[tuple[str, int]], list[Entry]] = {}
+        for found in entries:
+            if found.entry.checksums:
+                self._results.setdefault(_parts_in(found), []).append(found.entry)
         notes: dict[bytes, list[tuple[Found, Version]]] = {}
         for found in sorted(entries, key=lambda found: -found.used):
             if version := self._version_in(found):
@@ -128,18 +143,27 @@ class _History:
 
     def _merged(self, notes: Sequence[tuple[Found, Version]]) -> _Known:
         signs = [frozenset((VERSIONS | version.parts_in_entry).items()) for _, version in notes]
+        groups = [entries for parts, entries in self._results.items() if any(map(parts.issuperset, signs))]
         return _Known(
             version=notes[0][1],
             in_keys=[(version.wrappers, version.in_key) for _, version in notes],
             created=min(found.entry.created for found, _ in notes),
             used=notes[0][0].used,
-            results=sum(count for parts, count in self._results.items() if any(map(parts.issuperset, signs))),
+            results=[entry for entries in groups for entry in entries],
         )
 
     def results_accepted_for(self, digest: bytes) -> int:
         """Count the results of the other versions from which accepted edits lead to one."""
-        earlier = {each.earlier for each in acceptances(self._folder, digest)} - {digest}
-        return sum(self._known[each].results for each in earlier if each in self._known)
+        return len(self.results_of(self.accepted_for(digest)))
+
+    def accepted_for(self, digest: bytes) -> set[bytes]:
+        """Return the digests of those versions."""
+        return {each.earlier for each in acceptances(self._folder, digest)} - {digest}
+
+    def results_of(self, digests: Iterable[bytes]) -> list[Entry]:
+        """Return the results of some versions, latest first."""
+        entries = (entry for each in digests if each in self._known for entry in self._known[each].results)
+        return sorted(entries, key=lambda entry: -entry.created)
 
     def before_edit(self, name: str) -> _Known:
         """Return the version before the last edit, or raise `InvalidConfig`."""
@@ -204,8 +228,8 @@ class _History:
         return bool(known.results or self.results_accepted_for(known.version.digest))
 
     def _why_no_other(self) -> str:
-        own = self._known[self._new.digest].results if self._known else 0
-        if own < self._results.total():
+        own = len(self.results_of([self._new.digest]))
+        if own < sum(map(len, self._results.values())):
             return (
                 "the other results under its name are those of another function, script or notebook, or were stored "
                 f"before its file was moved, or by release 0.9 or earlier. If they are its own, {_START_AGAIN}"
@@ -232,6 +256,10 @@ def _names(edit: _Edit) -> set[str]:
 
 def _changes(old: Version, new: Version) -> str:
     return listed([f"{part} changed" for part in changed_parts(old.parts, new.parts) or [UNNAMED]])
+
+
+def _variables(changes: Iterable[VariableChange]) -> list[str]:
+    return [f"the environment variable {change.name} changed" for change in changes]
 
 
 def _refusal(name: str, reason: str) -> InvalidConfig:

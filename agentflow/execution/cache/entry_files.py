@@ -58,7 +58,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call : bytes
         The `digest` of its `CallKey`. For a `Version` of a function, its `identity`.
     facts : tuple of Fact, optional
-        The files that the call read, listed and wrote; None if no call was observed.
+        The files that the call read, listed and wrote, and the variables that its libraries looked up; None if no call was observed.
     """
 
     key: bytes

@@ -41,8 +41,11 @@ from agentflow.execution.cache.private_files import (
 )
 from agentflow.objects.value_files import Damaged
 
-FORMAT: Final = 3
-"""Formats 1 and 2 have no packs, and name each entry's file by its key. Format 1 lacks `Entry.facts`."""
+FORMAT: Final = 4
+"""Formats 1 and 2 have no packs, and name each entry's file by its key. Format 1 lacks `Entry.facts`.
+
+The entries of format 3 are read as they are. They have no facts about links and environment variables.
+"""
 
 MARKER: Final = "agentflow-cache.json"
 

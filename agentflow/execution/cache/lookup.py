@@ -15,6 +15,7 @@ from typing import Final
 import msgspec
 
 from agentflow._util.text import seconds
+from agentflow.execution.cache.accepted_variables import facts_to_check
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.code_origin import version_of
@@ -127,7 +128,7 @@ def stale_reason(keys: RunKeys, entry: Entry) -> str:
             return "the class of its result changed"
     if entry.files and (path := changed_file(entry.files, keys.folder)):
         return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
-    return describe_change(entry.facts) if entry.facts else ""
+    return describe_change(facts_to_check(keys.folder, entry)) if entry.facts else ""
 
 
 def pop_stale_reason(keys: RunKeys, key: bytes) -> str:

@@ -13,7 +13,6 @@ import hashlib
 import json
 import logging
 import os
-import re
 import secrets
 from collections.abc import Mapping
 from typing import Final
@@ -22,18 +21,12 @@ from agentflow._util.system.janitor import MARK_VARIABLE
 from agentflow._util.system.portable_files import make_folder
 from agentflow.errors import Refused
 from agentflow.execution.processes.run_code import code_in, unpack_code
-from agentflow.executors.variables import variables_here
+from agentflow.executors.variables import OF_A_SESSION, variables_here
 from agentflow.objects.folder_writes import write_failed, write_file
 from agentflow.remote.homes.home import CLIENT_FILE, Home
 from agentflow.remote.homes.home_clients import open_clients
 
 VARIABLES: Final = "variables"
-
-_OF_A_SESSION: Final = re.compile(
-    r"_|(OLD)?PWD|SHLVL|COLUMNS|LINES|STY|WINDOWID|GPG_TTY|KERNEL_ID|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID|WT_SESSION"
-    r"|PYTEST_CURRENT_TEST|TERM_SESSION_ID|(JPY|SSH|ITERM|VSCODE|XDG_SESSION)_.*|TMUX.*"
-)
-"""Variables that differ between kernels or terminals, and configure no import. One that is missing here costs a process."""
 
 _log = logging.getLogger("agentflow")
 
@@ -47,7 +40,7 @@ def own_variables() -> dict[str, str]:
 
 def lasting_digest(variables: Mapping[str, str]) -> str:
     """Return a digest of the variables on which imported modules may depend. It is as secret as they are."""
-    return _digest({name: value for name, value in variables.items() if not _OF_A_SESSION.fullmatch(name)})
+    return _digest({name: value for name, value in variables.items() if not OF_A_SESSION.fullmatch(name)})
 
 
 def _digest(variables: Mapping[str, str]) -> str:

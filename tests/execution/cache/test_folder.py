@@ -230,10 +230,10 @@ def test_permissions_for_a_group_are_trusted_only_if_it_has_no_other_member(
 def test_a_later_format_and_bad_settings_are_refused(book):
     af.Cache(book.cache)
     marker = book.cache / folder.MARKER
-    assert json.loads(marker.read_text()) == {"format": 3}
-    marker.write_text('{"format": 4}')
+    assert json.loads(marker.read_text()) == {"format": folder.FORMAT}
+    marker.write_text('{"format": 99}')
     for given, message in [
-        (book.cache, "has format 4"),
+        (book.cache, "has format 99"),
         (marker, "cannot hold a cache"),
         (True, "name the folder"),
         ("s3://bucket", "mounted here"),

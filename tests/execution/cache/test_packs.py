@@ -3,6 +3,7 @@
 import errno
 import hashlib
 import itertools
+import json
 import os
 import random
 import shutil
@@ -294,6 +295,17 @@ def test_a_folder_of_format_2_keeps_its_values_and_times_of_use(tmp_path, monkey
     assert [each.used for each in listed] == [1000, 1000]
     assert [each.suffix for each in old.glob("entries/*")] == [".value"]
     assert cache.size_bytes() == sum(each.size for each in listed)
+
+
+def test_a_folder_of_format_3_keeps_its_values(tmp_path):
+    old = tmp_path / "cache"
+    shutil.copytree(Path(__file__).parent / "testdata" / "cache_format_3_values", old)
+    for path in (old, *old.rglob("*")):
+        path.chmod(0o700)
+    cache = opened(old)
+    values = [unpack_value(cache.packed_value(each.entry.key, each.entry.digest)) for each in cache.results()]
+    assert sorted(values) == ["x" * 3, "x" * 9000]
+    assert json.loads((old / folder.MARKER).read_text())["format"] == folder.FORMAT
 
 
 @pytest.mark.parametrize("reads_before", range(6))

@@ -1,4 +1,4 @@
-"""The hooks that only a cache needs: those that show that a result is random, or depends on Matplotlib's settings."""
+"""The hooks that only a cache needs: those that show that a result is random, or depends on the settings of libraries."""
 
 from __future__ import annotations
 
@@ -59,6 +59,7 @@ def _chart(observer: Observer, /, *_: Any, **__: Any) -> None:
 
 
 CACHE_HOOKS: Final[HookTable] = {
+    "os": {},  # see `observe_environment`
     "random": {
         "Random.seed": _seed_python,
         "SystemRandom.getrandbits SystemRandom.random SystemRandom.randbytes": _take_entropy,

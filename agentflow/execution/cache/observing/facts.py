@@ -1,4 +1,4 @@
-"""Facts about files and folders, on which a cached result depends.
+"""Facts about files, folders and environment variables, on which a cached result depends.
 
 Invariant: a fact holds only if looking again would show the same. A file with the same stamp is not read again. One with
 another stamp counts as changed unless the fact has the digest of its contents.
@@ -61,12 +61,17 @@ class Aspect(enum.IntEnum):
     WORKING_DIRECTORY = 6
     DATABASE = 7
     """Like `CONTENTS`, but never hashed: closing a file releases the POSIX locks of this process's connections to it."""
+    LINK = 8
+    """Where a symbolic link leads."""
+    VARIABLE = 9
+    """The value of an environment variable, whose name takes the place of the path."""
 
 
 EXISTENCE: Final = Aspect.EXISTENCE
 METADATA: Final = Aspect.METADATA
 CONTENTS: Final = Aspect.CONTENTS
 DATABASE: Final = Aspect.DATABASE
+VARIABLE: Final = Aspect.VARIABLE
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
 UNKNOWN: Final = ...
@@ -76,7 +81,10 @@ Status: TypeAlias = os.stat_result | EllipsisType | None
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
 class Fact(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The state of an absolute path or pattern. It is None if the stamp cannot be trusted; only `digest` counts then."""
+    """The state of an absolute path or pattern. It is None if the stamp cannot be trusted; only `digest` counts then.
+
+    For an environment variable, `digest` is a second state in which the fact holds; see `environment`.
+    """
 
     aspect: Aspect
     path: bytes
@@ -88,6 +96,8 @@ _WITHOUT_STAMP: Final[dict[Aspect, Callable[[str], bytes]]] = {
     Aspect.WORKING_DIRECTORY: lambda _: os.getcwdb(),
     Aspect.NAMES: lambda path: _of_names(os.listdir(path)),
     Aspect.MATCHES: lambda path: _of_names(_matches(path)),
+    Aspect.LINK: lambda path: _target_of(path),
+    Aspect.VARIABLE: lambda name: state_of_variable(name, os.environ.get(name)),
 }
 _OF_CONTENTS: Final = (Aspect.CONTENTS, Aspect.OUTPUT)
 DATA_ASPECTS: Final = (*_OF_CONTENTS, Aspect.DATABASE)
@@ -102,6 +112,16 @@ def state_of(aspect: Aspect, path: str) -> bytes:
         return _WITHOUT_STAMP[aspect](path)
     except OSError:
         return ABSENT
+
+
+def state_of_variable(name: str, value: str | None) -> bytes:
+    """Return the state of an environment variable with a value, which may be a secret."""
+    return hashlib.sha256(ascii((name, value)).encode()).digest()
+
+
+def _target_of(path: str) -> bytes:
+    text = os.readlink(path) if os.path.islink(path) else ""
+    return os.fsencode(f"{text}\0{os.path.realpath(path)}")
 
 
 def _status_of(path: str) -> os.stat_result | None:
@@ -156,7 +176,8 @@ def facts_to_store(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]
     """Return the facts to store. Further files are hashed within `spare_secs`, so that touching them does not matter."""
     found, spare_bytes = [], spare_secs * HASH_BYTES_PER_SEC
     for fact in facts:
-        if fact.digest and fact.state is not None:  # the stamp may have been too recent when it was taken
+        # The stamp may have been too recent when it was taken.
+        if fact.digest and fact.state is not None and fact.aspect is not VARIABLE:
             _, wait_secs = _size_and_wait(fact.state)
             if wait_secs or _remembered(fact.path, fact.state) != fact.digest:
                 fact = msgspec.structs.replace(fact, state=None)
@@ -167,24 +188,47 @@ def facts_to_store(facts: Iterable[Fact], spare_secs: float) -> tuple[Fact, ...]
     return tuple(found)
 
 
+def holds(fact: Fact) -> bool:
+    """Return whether a fact is still true."""
+    now = state_of(fact.aspect, os.fsdecode(fact.path))
+    if now == fact.state:
+        return True
+    if fact.aspect is VARIABLE:
+        return now == fact.digest
+    # A file may have another stamp, but the same contents.
+    return bool(fact.digest) and now[:1].isdigit() and _digest(fact.path, now) == fact.digest
+
+
 def describe_change(facts: Iterable[Fact]) -> str:
     """Describe the first fact that is not true any more, or return ""."""
-    for fact in facts:
-        path = os.fsdecode(fact.path)
-        now = state_of(fact.aspect, path)
-        if now == fact.state:
-            continue
-        if fact.digest and now[:1].isdigit() and _digest(fact.path, now) == fact.digest:
-            continue  # it has another stamp, but the same contents
-        if fact.aspect is Aspect.WORKING_DIRECTORY:
-            return "the working directory changed"
-        if fact.aspect in (Aspect.NAMES, Aspect.MATCHES):
-            return f"the files {'in' if fact.aspect is Aspect.NAMES else 'that match'} {display_path(path)} changed"
-        subject = f"its output {display_path(path)}" if fact.aspect is Aspect.OUTPUT else display_path(path)
-        if now == ABSENT:
-            return f"{subject} is missing"
-        return f"{subject} was created" if fact.state == ABSENT else f"{subject} changed"
-    return ""
+    fact = next(itertools.filterfalse(holds, facts), None)
+    if fact is None:
+        return ""
+    path = os.fsdecode(fact.path)
+    if fact.aspect is Aspect.WORKING_DIRECTORY:
+        return "the working directory changed"
+    if fact.aspect in (Aspect.NAMES, Aspect.MATCHES):
+        return (
+            f"the files {'in' if fact.aspect is Aspect.NAMES else 'that match'} {display_path(path)} changed"
+        )
+    if state_of(fact.aspect, path) == ABSENT:
+        return f"{subject_of(fact.aspect, path)} is missing"
+    return f"{subject_of(fact.aspect, path)} {'was created' if fact.state == ABSENT else 'changed'}"
+
+
+def is_unchanged(fact: Fact) -> bool:
+    """Return whether a fact that was taken in this process holds, without reading a file again."""
+    if fact.aspect is VARIABLE:
+        return holds(fact)
+    return state_of(fact.aspect, os.fsdecode(fact.path)) == fact.state
+
+
+def subject_of(aspect: Aspect, path: str) -> str:
+    """Name what a fact is about."""
+    if aspect is VARIABLE:
+        return f"the environment variable {path}"
+    prefix = {Aspect.OUTPUT: "its output ", Aspect.LINK: "the link "}.get(aspect, "")
+    return prefix + display_path(path)
 
 
 def display_path(path: str) -> str:

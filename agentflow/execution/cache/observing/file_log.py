@@ -1,4 +1,4 @@
-"""Collects the files that one call uses.
+"""Collects the files and the environment variables that one call uses.
 
 Invariant: an input is described as it was before the call first used it, and an output as the call left it. What a call
 reads of its own output is no input.
@@ -13,6 +13,8 @@ import os
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+import msgspec
+
 from agentflow.execution.cache.observing.facts import (
     ABSENT,
     CONTENTS,
@@ -23,6 +25,7 @@ from agentflow.execution.cache.observing.facts import (
     METADATA,
     NO_FILE,
     UNKNOWN,
+    VARIABLE,
     Aspect,
     Fact,
     Status,
@@ -30,15 +33,25 @@ from agentflow.execution.cache.observing.facts import (
     display_path,
     facts_to_store,
     files_of,
+    is_unchanged,
     state_in,
     state_of,
+    subject_of,
 )
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
-from agentflow.execution.cache.observing.paths import data_path, folder_for, is_data, is_within, local_path
+from agentflow.execution.cache.observing.paths import (
+    climbs,
+    data_path,
+    folder_for,
+    is_data,
+    is_within,
+    local_path,
+)
 from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, WRITE, Use
 
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
+_BY_ANYONE: Final = "by this call or by another"
 _NEVER_REVIEWED: Final = frozenset({EXISTENCE, Aspect.NAMES, Aspect.MATCHES})
 
 
@@ -89,6 +102,8 @@ class FileLog:
             self.is_relative = True
         path = data_path(name, folder)
         self._paths.setdefault(name, path)
+        if path and climbs(name):  # `data_path` has resolved its links
+            self.read(Aspect.LINK, os.path.join(os.fsdecode(folder), name))
         return path
 
     def has_read(self, name: str) -> bool:
@@ -110,6 +125,23 @@ class FileLog:
             self.rereads[path] = self.rereads.get(path, 0) + 1
         for name in memos:
             files_of_memo(name)[key] = fact
+
+    def read_variable(self, name: str, state: bytes, other_state: bytes, memos: Sequence[str]) -> None:
+        """Note an environment variable as an input, given the two states in which its fact holds."""
+        key = VARIABLE, name
+        fact = self._inputs.setdefault(key, Fact(VARIABLE, os.fsencode(name), state, other_state))
+        for memo in memos:
+            files_of_memo(memo)[key] = fact
+
+    def write_variable(self, name: str, state: bytes, memos: Sequence[str]) -> None:
+        """Note that an environment variable gets a state. If it was read before, its fact holds in that state too."""
+        if (fact := self._inputs.get((VARIABLE, name))) is not None:
+            self._inputs[VARIABLE, name] = msgspec.structs.replace(fact, digest=state)
+            self.read(VARIABLE, name, memos)
+
+    def contents_read(self) -> list[Fact]:
+        """Return the facts about the files that have been read so far."""
+        return [fact for fact in self._inputs.copy().values() if fact.aspect is CONTENTS]
 
     def read_all(self, source: str, memos: Sequence[str] = ()) -> None:
         """Note a data set: a file, a folder or a pattern."""
@@ -174,7 +206,7 @@ class FileLog:
         if memos:
             LOADS.record(lambda path: _aspect_of(path) if is_data(path) else None, hashes=self._hashes)
         if window is not None and (edited := self._resolve_watched(window)):
-            return [], f"{display_path(edited)} changed after it was read"
+            return [], f"{display_path(edited)} changed after it was read, {_BY_ANYONE}"
         self._resolve_named(is_native=window is not None)
         # A memo's fact comes last: what it remembers may be older than what this call has seen of the same file.
         inputs = self._inputs.copy()
@@ -193,12 +225,19 @@ class FileLog:
                     continue
             elif self._outputs and is_within(os.path.dirname(path), self._outputs):
                 continue
-            elif aspect not in _NEVER_REVIEWED and state_of(aspect, path) != fact.state:
-                return [], f"{display_path(path)} changed after it was read"
+            elif aspect not in _NEVER_REVIEWED and not is_unchanged(fact):
+                return [], self._why_changed(aspect, path)
             facts.append(fact)
         if made:
             facts += self._left_behind(temporary)
         return self._with_folder(facts), ""
+
+    def _why_changed(self, aspect: Aspect, path: str) -> str:
+        if path in self._outputs:
+            return f"it changes {subject_of(aspect, path)}, which it has read"
+        if aspect is DATABASE:  # no hook sees a statement that writes
+            return f"{display_path(path)} was written after the call had connected to it, {_BY_ANYONE}"
+        return f"{subject_of(aspect, path)} changed after it was read"
 
     def _with_folder(self, facts: list[Fact]) -> list[Fact]:
         if facts and self.is_relative:

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow.execution.cache.fingerprints.cache_key import ignored_by
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import memo_name
@@ -97,6 +98,8 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
         Its `clock_in`.
     parses_dates : bool
         Whether an argument such as "today" may ask for the date.
+    ignored : tuple of str
+        The names that `cache_key` leaves out for any of its functions.
     """
 
     uses_random: bool = False
@@ -111,6 +114,7 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     places: tuple[str, ...] = ()
     clocks: tuple[ClockUse, ...] = ()
     parses_dates: bool = False
+    ignored: tuple[str, ...] = ()
 
     @property
     def may_use_files(self) -> bool:
@@ -146,6 +150,7 @@ def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
         places=tuple(dict.fromkeys(places_in(values))),
         clocks=clock_in(own, texts, variables),
         parses_dates=parses_dates(own),
+        ignored=tuple(name for fn in own for name in ignored_by(fn)),
     )
 
 

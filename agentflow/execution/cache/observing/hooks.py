@@ -123,6 +123,11 @@ def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
             _stat(observer, path)
 
 
+def _follow_link(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
+    for found, stack in _paths(observer, path if dir_fd is None else None):
+        observer.files.read(Aspect.LINK, found, stack.memos)
+
+
 def _list(observer: Observer, path: Any = None) -> None:
     for found, stack in _paths(observer, path or "."):
         if "glob" in stack.packages:  # see `use_of_stat`
@@ -353,6 +358,7 @@ FILE_HOOKS: Final[HookTable] = {
         "open": _open_descriptor,
         "stat lstat": WithShortcut(_stat, call_stat),
         "access": _exists,
+        "readlink": _follow_link,
         "listdir scandir": _list,
         "remove unlink rmdir truncate utime": _change,
         "rename replace link": _copy,
@@ -363,7 +369,10 @@ FILE_HOOKS: Final[HookTable] = {
     },
     # On Windows these do not go through the functions above.
     **(
-        {"ntpath": {"exists lexists isfile isdir": _exists}, "shutil": {"copy2": _copy}}
+        {
+            "ntpath": {"exists lexists isfile isdir": _exists, "realpath": _follow_link},
+            "shutil": {"copy2": _copy},
+        }
         if os.name == "nt"
         else {}
     ),

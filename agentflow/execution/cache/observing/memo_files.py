@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from agentflow._util.system.forks import free_in_children, in_children
-from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, current_fact, state_of
+from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, current_fact, is_unchanged, state_of
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 
 _files: Final[dict[str, dict[tuple[Aspect, str], Fact | None]]] = {}
@@ -31,7 +31,7 @@ def files_of_memo(name: str) -> dict[tuple[Aspect, str], Fact | None]:
 
 def outdated_in(name: str) -> list[tuple[Aspect, str]]:
     """List the inputs of a helper that have changed since it read them."""
-    return [key for key, fact in files_of_memo(name).copy().items() if fact and state_of(*key) != fact.state]
+    return [key for key, fact in files_of_memo(name).copy().items() if fact and not is_unchanged(fact)]
 
 
 def forget_outdated(name: str) -> None:

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
-from agentflow.execution.cache.observing.facts import display_path
+from agentflow.execution.cache.observing.facts import subject_of
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
 from agentflow.execution.cache.part_names import code_part
 from agentflow.execution.submission.definitions import links_to_data
@@ -263,10 +263,10 @@ class MemoUse:
         return ""
 
     def outdated_file(self) -> str:
-        """Return the reason if a helper remembers a file that has changed since, or ""."""
+        """Return the reason if a helper remembers a file or an environment variable that has changed since, or ""."""
         for memo in self._memos:
-            for _, path in (key for name in memo.names for key in outdated_in(name)):
-                return f"{memo.display_name}() remembers {display_path(path)} from before it changed; {_clearing(memo)}"
+            for aspect, path in (key for name in memo.names for key in outdated_in(name)):
+                return f"{memo.display_name}() remembers {subject_of(aspect, path)} from before it changed; {_clearing(memo)}"
         return ""
 
     def _begin(self, memo: Memo, cache: Any) -> None:

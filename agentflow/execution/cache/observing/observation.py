@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import os
 import time
+import weakref
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePath
 from typing import Any, Final, NamedTuple
@@ -20,6 +21,7 @@ from agentflow.execution.cache.fingerprints.cache_key import function_in, ignore
 from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
+from agentflow.execution.cache.observing.environment import Lookups, observe_environment
 from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
 from agentflow.execution.cache.observing.file_log import FileLog
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
@@ -44,7 +46,7 @@ def _stop_watching_later(patches: Patches) -> None:
 
 PATCHES: Final = Hooks(
     for_files=HookSet(FILE_HOOKS, {"os": _stop_watching_later}),
-    for_cache=HookSet(CACHE_HOOKS, {NUMPY: observe_numpy}),
+    for_cache=HookSet(CACHE_HOOKS, {NUMPY: observe_numpy, "os": observe_environment}),
 )
 
 HASHING_SHARE: Final = 0.02
@@ -121,6 +123,7 @@ class _CombinedHints(msgspec.Struct, frozen=True):
     names: list[str]
     memos: list[str]
     reading_memos: list[Memo]
+    ignored: list[str]
 
     @classmethod
     def of(cls, hints: Sequence[Hints]) -> _CombinedHints:
@@ -135,6 +138,7 @@ class _CombinedHints(msgspec.Struct, frozen=True):
             names=[name for hint in hints for name in hint.names],
             memos=[name for hint in hints for name in hint.memos],
             reading_memos=[memo for hint in hints for memo in hint.reading_memos],
+            ignored=[name for hint in hints for name in hint.ignored],
         )
 
 
@@ -195,6 +199,7 @@ class Observation:
     has_chart = declares_files = False
     uncacheable_reason = ""
     _files: FileLog | None = None
+    _lookups: Lookups | None = None
     _window: Window | None = None
     _memo_use: MemoUse | None = None
     _named: list[str] | None = None
@@ -279,6 +284,16 @@ class Observation:
     def catalogs(self) -> Catalogs:
         """The definitions in the call's connections to DuckDB."""
         return Catalogs()
+
+    @property
+    def lookups(self) -> Lookups:
+        """The call's uses of the environment. Most calls have none, so this is made on demand."""
+        if self._lookups is None:
+            # A cycle would keep the call's facts alive until the next collection.
+            observation = weakref.proxy(self)
+            made = Lookups(lambda: observation.files, self._code.memos, self._code.ignored)
+            self._lookups = vars(self).setdefault("_first_lookups", made)
+        return self._lookups
 
     def resume(self) -> None:
         """Observe the current context too, in which the call's coroutine runs."""

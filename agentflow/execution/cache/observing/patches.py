@@ -160,7 +160,7 @@ class HookSet:
                     for path in paths.split():
                         _hook(patches, name, path, hook, proxies)
                 if name in self._extras:
-                    patches.once(name, self._extras[name], patches)
+                    patches.once((self, name), self._extras[name], patches)
             except (AttributeError, TypeError) as error:  # as for a class that has become immutable
                 self.uncacheable_reason = (
                     f"this version of {name} cannot be observed ({error}); upgrade agentflow"

@@ -57,10 +57,10 @@ def is_plain(name: str) -> bool:
     # "a.csv/" is not found, unlike "a.csv".
     if len(name) > _MAX_PATH or name[-1:] in "/." or "://" in name:
         return False
-    return ".." not in name or not _climbs(name)
+    return ".." not in name or not climbs(name)
 
 
-def _climbs(name: str) -> bool:
+def climbs(name: str) -> bool:
     """Return whether ".." may follow a symbolic link in a path, and so not lead back. The working directory has no links."""
     return ".." in name.lstrip("./")
 
@@ -68,7 +68,7 @@ def _climbs(name: str) -> bool:
 def data_path(name: str, folder: bytes) -> str:
     """Return a path in its absolute and normal form, given its `folder_for`; or "" unless it `is_data`."""
     path = os.path.join(os.fsdecode(folder), name) if folder else name
-    if _climbs(name):
+    if climbs(name):
         path = os.path.realpath(path)
     else:
         path = os.path.normpath(path) if _IS_POSIX else os.path.abspath(path)
