@@ -390,9 +390,10 @@ class _Map:
             )
         keys, task = self._plan.keys, self._tasks[item.at]
         if stale := find_entries(keys, [self._plan.wanted[task]], is_used=False).get(self._plan.wanted[task]):
+            # A lost write has had its own warning, and a worker still finds the result if its calls have copies.
             is_variable = changed_variables(self._folder, stale.entry)
             advice = self._how_to_accept() if is_variable else f"{cancel} undo that change"
-            return _Explanation(stale_reason(keys, stale.entry), advice)
+            return _Explanation(stale_reason(keys, stale.entry, has_copies=True), advice)
         call = keys.calls[task]
         inputs = call.inputs(self._plan.receipt)
         changes = changes_since(result.entry, call, inputs, self._fn)

@@ -59,6 +59,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The `digest` of its `CallKey`. For a `Version` of a function, its `identity`.
     facts : tuple of Fact, optional
         The files that the call read, listed and wrote, and the variables that its libraries looked up; None if no call was observed.
+    has_shared_variables : bool
+        Whether the call is known to have had the program's own variables, and not copies; see `lost_writes`.
     """
 
     key: bytes
@@ -77,6 +79,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     checksums: bytes = b""
     call: bytes = b""
     facts: tuple[Fact, ...] | None = None
+    has_shared_variables: bool = False
 
 
 def digest_of(*parts: Any) -> bytes:

@@ -279,6 +279,11 @@ class RunKeys(msgspec.Struct, dict=True):
         """The keys of the late results that this process has stored, and that no task of the run has had; see `pending`."""
         return self._shared("late_keys", set())
 
+    @functools.cached_property
+    def lost_writes(self) -> dict[bytes, bool]:
+        """Whether the folder has a note of `lost_writes`, by its key."""
+        return self._shared("lost_writes", {})
+
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         if not self._watched:

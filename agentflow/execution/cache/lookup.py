@@ -20,6 +20,7 @@ from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.fingerprints.code_origin import version_of
 from agentflow.execution.cache.keys import RC_PARAMS, CallKey, RunKeys
+from agentflow.execution.cache.lost_writes import LOST_WRITE, has_lost_write
 from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.values import CachedValue, Receipt
 
@@ -54,14 +55,16 @@ def find(keys: RunKeys, key: bytes, *, is_used: bool = True) -> CachedValue | No
     return find_all(keys, (key,), is_used=is_used).get(key) if key else None
 
 
-def find_all(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool = True) -> dict[bytes, CachedValue]:
-    """Do what `find` does for many keys."""
+def find_all(
+    keys: RunKeys, wanted: Collection[bytes], *, is_used: bool = True, has_copies: bool = False
+) -> dict[bytes, CachedValue]:
+    """Do what `find` does for many keys. `has_copies` says that the calls are known not to share the program's variables."""
     hits = {}
     for key, found in find_entries(keys, wanted, is_used=is_used).items():
         # A first run makes the same calls as one without a cache, unless it has already paid for an abandoned one.
         if found.entry.run == keys.run and key not in keys.late_keys:
             continue
-        if reason := stale_reason(keys, found.entry):
+        if reason := stale_reason(keys, found.entry, has_copies=has_copies):
             if len(_stale_reasons) >= _MAX_STALE_REASONS:
                 _stale_reasons.clear()
             _stale_reasons[keys.run, key] = reason
@@ -113,7 +116,7 @@ def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) ->
     return found | folder.find_all(current_by_former.values(), is_used=False, refreshes=False)
 
 
-def stale_reason(keys: RunKeys, entry: Entry) -> str:
+def stale_reason(keys: RunKeys, entry: Entry, *, has_copies: bool = False) -> str:
     """Return why the value of an entry is out of date although its key fits, or ""."""
     if keys.max_age is not None and (age := time.time() - entry.created) > keys.max_age:
         return f"its result is {seconds(age)} old, and max_age is {seconds(keys.max_age)}"
@@ -128,7 +131,9 @@ def stale_reason(keys: RunKeys, entry: Entry) -> str:
             return "the class of its result changed"
     if entry.files and (path := changed_file(entry.files, keys.folder)):
         return f"its result {path} {'changed' if os.path.exists(path) else 'is missing'}"
-    return describe_change(facts_to_check(keys.folder, entry)) if entry.facts else ""
+    if entry.facts and (change := describe_change(facts_to_check(keys.folder, entry))):
+        return change
+    return LOST_WRITE if not has_copies and has_lost_write(keys, entry) else ""
 
 
 def pop_stale_reason(keys: RunKeys, key: bytes) -> str:

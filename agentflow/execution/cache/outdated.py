@@ -24,6 +24,7 @@ from agentflow.execution.cache.keys import (
     items_key,
     map_receipt,
 )
+from agentflow.execution.cache.lost_writes import LOST_WRITE
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -116,6 +117,8 @@ class _Forecast:
     ) -> Outdated:
         if key and (found := lookup.find_entries(self._keys, [key], is_used=False).get(key)):
             reason = lookup.stale_reason(self._keys, found.entry)
+            if reason == LOST_WRITE:
+                return Outdated(name, f"it runs if it shares your variables, because {reason}", certain=False)
             return Outdated(name, reason or "its entry in the cache is damaged")
         unknown = [at for at, digest in enumerate(inputs) if not digest]
         if not unknown or not self._has_result(call):

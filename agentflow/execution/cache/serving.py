@@ -13,6 +13,7 @@ import time
 import zlib
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
@@ -42,6 +43,7 @@ from agentflow.execution.cache.keys import (
     items_key,
     map_receipt,
 )
+from agentflow.execution.cache.lost_writes import notes_of_lost_write
 from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
@@ -174,6 +176,8 @@ class Serving:
         self._ended = time.monotonic()
         self._receipts: dict[AttemptId, Receipt] = {}
         self._codes: dict[int, _CheckedCode] = {}
+        self._lost_writes: set[int] = set()
+        """The `id` of the `reaches` of each call whose lost write has been noted."""
         self._staged: dict[bytes, Staged] = {}
 
     # --- Before the calls -----------------------------------------------------------------------------------
@@ -214,7 +218,7 @@ class Serving:
                 find = self._find_gathered if kind in _GATHERS else self._find_items
                 if hit := find(at):
                     found[attempt] = hit
-        hits = lookup.find_all(keys, set(wanted.values()) - {b""})
+        hits = lookup.find_all(keys, set(wanted.values()) - {b""}, has_copies=self._has_copies(0))
         keys.late_keys.difference_update(hits)  # the user may yet retry a task that has completed
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
@@ -223,6 +227,11 @@ class Serving:
         if self._kinds[0] not in CALLS:
             return None
         return lookup.find_again(self._keys, self._key(0), self._receipt_of(attempt).digest)
+
+    def _has_copies(self, at: int) -> bool:
+        """Return whether a call has copies of the program's variables. That is the same for all calls of a batch."""
+        placement = self._table.placement_at(self._orders[at].call)
+        return placement.variables is Variables.COPIED if placement else self._table.is_copy
 
     def _one_call_per_code(self) -> Iterable[CallKey]:
         return {id(call.reaches): call for call in self._calls}.values()
@@ -355,6 +364,15 @@ class Serving:
             self._stage(0, examined, value, created=start.at)  # so that it is older than that of any retry
             pending.add_late(self._keys, self._staged)
 
+    def note_lost_write(self, at: int) -> None:
+        """Note in the cache that the function of a call has changed its copies of the program's variables."""
+        call = self._calls[at]
+        if call.digest and id(call.reaches) not in self._lost_writes:
+            self._lost_writes.add(id(call.reaches))
+            notes = notes_of_lost_write(call.function, call.checksums(()).parts)
+            with suppress(OSError, InvalidConfig):  # writing the results reports it
+                self._keys.folder.write_all(notes, self._keys.max_bytes)
+
     def withdraw(self, pending: PendingEntries) -> None:
         """Take back the entries of `record_all`, because the attempts failed after all."""
         for key in self._staged:
@@ -384,6 +402,8 @@ class Serving:
         return _UNKNOWN
 
     def _examine_call(self, at: int, result: Any, secs: float, findings: Findings) -> Receipt | _Storable:
+        if findings.has_lost_write:
+            self.note_lost_write(at)
         call, inputs = self._calls[at], self._inputs(at)
         value = _written(result) or self._plain(result)  # what was written need not be fetched
         digest, files, is_built_in = self._digest(value)
@@ -405,6 +425,7 @@ class Serving:
             call=call.digest,
             versions=(self._keys.chart_version,) if findings.has_chart else (),
             facts=_undeclared(tuple(findings.facts), files, call) if findings.facts else (),
+            has_shared_variables=not findings.had_copies,
         )
         fn_to_warn_of = None if value is None else code.fn
         return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in)
@@ -462,7 +483,7 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        has_copies = placement.variables is Variables.COPIED if placement else self._table.is_copy
+        has_copies = self._has_copies(at)
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),

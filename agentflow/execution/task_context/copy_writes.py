@@ -70,13 +70,6 @@ class _Findings:
     has_warned: bool = False
 
 
-class Remedies(NamedTuple):
-    """What the advice of a warning depends on."""
-
-    allows_threads: bool
-    is_cached: bool
-
-
 class TimeAccount:
     """Limits the time of one function's fingerprints, in all its runs: a stream or a loop of maps has many.
 
@@ -198,8 +191,16 @@ class CopyWatch:
                 self._first_taken_here.add(variable.key)
         self.due_at = -math.inf if self._is_first_call else time.monotonic() + INTERVAL_SECS
 
-    def compare(self, result: Any, remedies: Remedies, *, is_last: bool) -> None:
-        """Warn if the calls so far have changed a variable. `is_last` says that no call of the batch follows."""
+    @property
+    def has_found_write(self) -> bool:
+        """Whether any call of the function in this run and process has been seen to change a variable."""
+        return self._findings.has_warned
+
+    def compare(self, result: Any, *, allows_threads: bool, is_last: bool) -> None:
+        """Warn if the calls so far have changed a variable. `is_last` says that no call of the batch follows.
+
+        The warning advises `executor="threads"` if the cluster `allows_threads`.
+        """
         if not self._variables:
             return
         # A method that returns its object, as `fit` does, loses nothing.
@@ -210,7 +211,7 @@ class CopyWatch:
         self.due_at = time.monotonic() + INTERVAL_SECS
         if changed and not self._findings.has_warned:
             self._findings.has_warned = True
-            show_in_task(warning_at(self.callee, self._warning_text(changed, remedies), CHANGED_COPY))
+            show_in_task(warning_at(self.callee, self._warning_text(changed, allows_threads), CHANGED_COPY))
 
     def _is_due(self, variable: Variable, is_last: bool) -> bool:
         if variable.key not in self._before:  # the account has not allowed its first fingerprint
@@ -253,7 +254,7 @@ class CopyWatch:
         writes = {write for fn in self._reached.functions for write in writes_to(fn.__code__, variable.name)}
         return any(change_container({write}, variable.read()) for write in writes)
 
-    def _warning_text(self, changed: list[Variable], remedies: Remedies) -> str:
+    def _warning_text(self, changed: list[Variable], allows_threads: bool) -> str:
         function = name_of(self.callee)
         names = list(dict.fromkeys(map(_described, changed)))
         verb = "is" if len(names) == 1 else "are"
@@ -274,13 +275,11 @@ class CopyWatch:
             advice = ". Return what you want to keep"
         else:  # an object may keep either anywhere
             advice = ", and any random values or counts that it gives repeat. Return what you want to keep"
-        if remedies.allows_threads:
+        if allows_threads:
             advice += (
                 '; or write executor="threads", where calls share your variables, with max_running=1 if they could '
                 "disturb each other"
             )
-            if remedies.is_cached:
-                advice += f". After that, call cluster.cache.clear({function!r}), or its stored results are used again"
         return WRITES_TO.format(function=function, rest=facts + advice)
 
 

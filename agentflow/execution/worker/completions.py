@@ -68,6 +68,7 @@ from agentflow.objects.sizes import size_bytes
 from agentflow.objects.small_pickles import ResultPickler, values_of
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 from agentflow.serialization.sent_classes import reading_inputs
+from agentflow.task_output.task_warnings import CHANGED_COPY
 
 CALL = TaskKind.CALL
 EXPAND = TaskKind.EXPAND
@@ -190,6 +191,8 @@ class Completer:
         report = report_of(error, retry=self._worth_retrying(order, error))
         if order.rows and is_of_whole_call(error):
             report = msgspec.structs.replace(report, is_of_whole_call=True)
+        if any(warning.classes == CHANGED_COPY for warning in outcome.warnings):
+            self._note_lost_write(order)
         size = 0
         if keep and not isinstance(error, StoreUnavailable):
             with contextlib.suppress(StorageFailed):  # the report still has the type, message and traceback
@@ -206,6 +209,15 @@ class Completer:
             peak_bytes=outcome.peak_bytes,
             warnings=outcome.warnings,
         )
+
+    def _note_lost_write(self, order: Order) -> None:
+        """Tell the cache of a write that was noticed after a failed call. Earlier calls of its batch may have made it."""
+        try:
+            table = self._tables.get(order)
+        except (ObjectLost, Unpicklable, StoreUnavailable):  # then no result of the batch is stored either
+            return
+        if table.cache is not None:
+            Serving(self._objects, rows_in([order]), table).note_lost_write(0)
 
     def _store_error(self, order: Order, error: BaseException) -> int:
         """Store an exception for each row of a call, and return the bytes that one row takes."""

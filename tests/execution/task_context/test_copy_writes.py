@@ -255,15 +255,30 @@ def test_threads_are_not_advised_where_they_would_be_refused():
 
 
 @pytest.mark.parametrize("executor", ["auto", pytest.param("processes", marks=pytest.mark.slow)])
-def test_results_after_a_write_are_stored_and_the_warning_says_how_to_clear_them(tmp_path, executor):
-    use = function_of("None", "thing = n if n == 3 else thing")
+@pytest.mark.parametrize("last", ["pass", "1 / (n - 5)"], ids=["succeeds", "fails"])
+def test_results_after_a_lost_write_serve_calls_with_copies_but_not_calls_on_threads(
+    tmp_path, executor, last
+):
+    use = function_of("[]", f"n == 3 and thing.append(n); {last}")
     with af.Cluster(masters=1, max_workers=1, executor=executor, cache=tmp_path) as cluster:
         with said() as texts:
-            cluster.map(use, range(6)).result(timeout=SOON)
+            cluster.map(use, range(6)).wait(SOON).exception()
+        assert ["cache" in text for text in texts] == [False]
+        assert cluster.map(use, range(5)).wait(SOON).frames.tasks().cached.all()
+        assert not cluster.outdated(cluster.map, use, range(5)).certain.any()
+        for hits in (0, 3):
+            run = cluster.map(use, range(3), executor="threads").wait(SOON)
+            assert run.frames.tasks().cached.sum() == hits
+        with pytest.warns(UserWarning, match="not stored"):
+            cluster.map(use, range(5), executor="threads").wait(SOON)
+    assert use.__globals__["thing"] == [3]
+
+
+def test_results_from_copies_without_a_write_serve_calls_on_threads(tmp_path):
+    use = function_of("[]", "n < 0 and thing.append(n)")
+    with af.Cluster(masters=1, cache=tmp_path) as cluster:
+        cluster.map(use, range(6), executor="auto").wait(SOON)
         assert cluster.map(use, range(6)).wait(SOON).frames.tasks().cached.all()
-        [text] = texts
-        eval(text.partition("After that, call ")[2].partition(", or")[0])
-        assert cluster.cache.entries().empty
 
 
 def test_an_object_that_changes_whenever_it_is_pickled_gets_no_warning(cluster):

@@ -76,6 +76,10 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     """For a joint call, the further facts on which each single row depends; see `row_facts`."""
     is_among_values: bool = False
     """For a row of a joint call, whether any of that call's results is not None."""
+    had_copies: bool = False
+    """Whether the call had copies of the program's variables."""
+    has_lost_write: bool = False
+    """Whether calls of its function have been seen to change those."""
 
 
 class Observed(NamedTuple):
