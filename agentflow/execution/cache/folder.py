@@ -112,9 +112,17 @@ class CacheFolder:
             ignore_in_git(path, f"{MARKER}*", f"entries/{_ID}.value*", f"packs/{_ID}.pack*")
             if is_old:  # the marker comes last, so that an interrupted upgrade is continued
                 self._upgrade(names_in(self._values))
-                write_atomically(str(path / MARKER), [json.dumps({"format": FORMAT}).encode()])
+                marker = {"format": FORMAT} | ({"upgraded": True} if names_in(self._packs.folder) else {})
+                write_atomically(str(path / MARKER), [json.dumps(marker).encode()])
         except OSError as error:
             raise InvalidConfig(f"{path} cannot hold a cache: {error}", field="cache") from error
+
+    def is_upgraded(self) -> bool:
+        """Return whether an earlier release may have written some of its entries."""
+        try:
+            return bool(json.loads(Path(self.path, MARKER).read_bytes()) != {"format": FORMAT})
+        except (OSError, ValueError):  # `prepare` reports or repairs that
+            return False
 
     def _format(self) -> int:
         try:

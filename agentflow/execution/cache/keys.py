@@ -8,8 +8,9 @@ Equal calls of one job that depend on equal calls are numbered, so that a hundre
 hundred results.
 
 In the keys of agentflow 0.5 all parts of a client count, and up to 0.6 some extras do; see `ValueHash`. A call with
-either therefore has such a *former* key too. After the user has accepted an edit of its function, a call also has the key
-that it had before; see `versions`.
+either therefore has such a *former* key too, and so has one that uses a package with a former version; see
+`package_versions`. After the user has accepted an edit of its function, a call also has the key that it had before; see
+`versions`.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, code_digest
+from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
+from agentflow.execution.cache.fingerprints.package_versions import former_versions, noting_versions
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
 from agentflow.execution.cache.part_names import package_part
@@ -143,6 +145,10 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         The key of its function's `Version`; empty if it has none.
     accepted_digests : tuple of bytes
         Its `digest` before each accepted edit, latest first.
+    digests_of_0_9 : tuple of bytes
+        Those three kinds of digest with the former versions of its packages, where they differ.
+    built_at : float
+        A result under a former key serves only if it was created after this time, when such a package was installed.
     """
 
     digest: bytes = b""
@@ -155,6 +161,8 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     former_digest: bytes = b""
     version: bytes = b""
     accepted_digests: tuple[bytes, ...] = ()
+    digests_of_0_9: tuple[bytes, ...] = ()
+    built_at: float = 0.0
 
     @property
     def ambient(self) -> list[Ambient]:
@@ -390,10 +398,10 @@ class Surveyor(Fingerprinter):
             self._classes.update((id(cls), cls) for cls in survey.classes)
         return known
 
-    def classes(self) -> dict[bytes, type]:
-        """Return the user's classes in the reaches so far, by digest, except those that cannot be told apart."""
+    def classes(self, of: Surveyor | None = None) -> dict[bytes, type]:
+        """Return the user's classes in its reaches so far, or another's, by digest, except those that cannot be told apart."""
         found: dict[bytes, list[type]] = {}
-        for cls in self._classes.values():
+        for cls in (of or self)._classes.values():
             hashed = self.hash_of(cls)
             digests = []
             if hashed.has_filtered_client:
@@ -452,6 +460,37 @@ class CallDigests:
         number = self._repeats.number_again(self._lineages[task] + call.data + call.code)
         return b"" if call.incomparable_reason else digest_of(self._salt, call.data + seed, call.code, number)
 
+    def former_digests(self, task: TaskId, calls: Sequence[Fingerprint], seed: bytes) -> tuple[bytes, ...]:
+        """Do the same for several fingerprints."""
+        return tuple(self.former_digest(task, call, seed) for call in calls) if calls else ()
+
+
+class _KeysOfRelease09:
+    """Takes the fingerprints that calls have with the former versions of their packages. The thread that made it owns it."""
+
+    def __init__(self, folder: CacheFolder, calls: Sequence[Call]) -> None:
+        self._surveyor = Surveyor(folder)
+        self._versions = Versions(folder, is_used=False)
+        self._found = self._surveyor.thorough(calls)
+
+    def fingerprints(self, call: Call, current: Fingerprint, reaches: Iterable[Reach]) -> list[Fingerprint]:
+        """Return the fingerprints for the `digests_of_0_9` of the next call. It has none if it has no such package."""
+        with former_versions():
+            fingerprint, _, code = next(self._found)
+            if current.incomparable_reason or fingerprint.incomparable_reason:
+                return []
+            fingerprint, fingerprinter, earlier = self._surveyor.fingerprints(call, fingerprint, code)
+            if fingerprint == current:
+                return []
+            _, codes_before = self._versions.meet(call, fingerprinter, reaches)
+        accepted = [fingerprint._replace(code=code) for code in codes_before]
+        return [fingerprint, *filter(None, [earlier]), *accepted]
+
+    def classes(self, of: Surveyor) -> dict[bytes, type]:
+        """Return the classes that another surveyor has met, by their former digests."""
+        with former_versions():
+            return self._surveyor.classes(of)
+
 
 class KeyMaker:
     """Makes the keys of the runs that use one cache. Any thread may use it."""
@@ -498,7 +537,14 @@ class KeyMaker:
         # The calls of a map share these, in memory and in the run's pickle.
         shared: dict[tuple[int, ...], tuple[str, tuple[Reach, ...]]] = {}
         fn = known_code = versioned_code = None
-        found = surveyor.thorough([call for call, _, _, _ in tasks])
+        to_hash = [call for call, _, _, _ in tasks]
+        found: Iterable[Thorough] = surveyor.thorough(to_hash)
+        of_0_9, built_at = None, 0.0
+        if folder.is_upgraded():
+            with noting_versions() as renamed:
+                found = list(found)
+            if renamed:
+                of_0_9, built_at = _KeysOfRelease09(folder, to_hash), max(each.built_at for each in renamed)
         for (call, task, takes, before), (fingerprint, digests, code) in zip(tasks, found, strict=True):
             if call.fn is not fn or code is not known_code:
                 fn, known_code = call.fn, code
@@ -506,10 +552,12 @@ class KeyMaker:
                     shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
                 versioned_code = None
+            if not fingerprint.incomparable_reason:
+                fingerprint, fingerprinter, earlier = surveyor.fingerprints(call, fingerprint, code)
+            in_0_9 = of_0_9.fingerprints(call, fingerprint, reaches) if of_0_9 else ()
             if fingerprint.incomparable_reason:
                 calls[task] = CallKey(uncacheable_reason=fingerprint.incomparable_reason)
                 continue
-            fingerprint, fingerprinter, earlier = surveyor.fingerprints(call, fingerprint, code)
             if fingerprint.code != versioned_code:
                 versioned_code = fingerprint.code
                 version, codes_before = versions.meet(call, fingerprinter, reaches)
@@ -531,6 +579,8 @@ class KeyMaker:
                 former_digest=numbering.former_digest(task, earlier, seed) if earlier else b"",
                 version=version,
                 accepted_digests=numbering.accepted_digests(fingerprint, seed, codes_before),
+                digests_of_0_9=numbering.former_digests(task, in_0_9, seed),
+                built_at=built_at if in_0_9 else 0.0,
             )
         versions.store(self._max_bytes)
         return RunKeys(
@@ -538,7 +588,7 @@ class KeyMaker:
             max_bytes=self._max_bytes,
             workflow=flow.name,
             calls=calls,
-            classes=surveyor.classes(),
+            classes=(of_0_9.classes(surveyor) if of_0_9 else {}) | surveyor.classes(),
             run=next(self._runs),
             rc_params=digest_of(settings.rc_params).hex() if settings.rc_params else "",
             max_age=self._max_age,

@@ -18,7 +18,7 @@ from agentflow._util.text import seconds
 from agentflow.execution.cache.accepted_variables import facts_to_check
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.file_digests import changed_file
-from agentflow.execution.cache.fingerprints.code_origin import version_of
+from agentflow.execution.cache.fingerprints.package_versions import updated_version, version_of
 from agentflow.execution.cache.keys import RC_PARAMS, CallKey, RunKeys
 from agentflow.execution.cache.lost_writes import LOST_WRITE, has_lost_write
 from agentflow.execution.cache.observing.facts import describe_change
@@ -38,9 +38,10 @@ def key_to_find(
 ) -> bytes:
     """Return `call.key`, and prepare `find` and `find_all` to look under the call's earlier keys too."""
     key = call.key(inputs, item, at)
-    if key and call.former_digest:
-        former = CallKey(call.former_digest, arguments=call.arguments).key(inputs, item, at)
-        if keys.folder.may_hold(former):
+    if key and (call.former_digest or call.digests_of_0_9):
+        digests = filter(None, (call.former_digest, *call.digests_of_0_9))
+        formers = (CallKey(digest, arguments=call.arguments).key(inputs, item, at) for digest in digests)
+        if former := next(filter(keys.folder.may_hold, formers), None):
             keys.former_keys[key] = former, call, inputs
     if key and call.accepted_digests:
         keys.accepted_keys[key] = [
@@ -108,8 +109,16 @@ def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) ->
     for former, old in folder.find_all(current_by_former, is_used=False, refreshes=False).items():
         key = current_by_former[former]
         _, call, inputs = former_keys[key]
-        encoded = msgspec.msgpack.encode(call.checksums(inputs))
-        moves.append((old, msgspec.structs.replace(old.entry, key=key, call=call.digest, checksums=encoded)))
+        if old.entry.created < call.built_at:
+            continue
+        new = msgspec.structs.replace(
+            old.entry,
+            key=key,
+            call=call.digest,
+            checksums=msgspec.msgpack.encode(call.checksums(inputs)),
+            versions=tuple(_updated(version, old.entry) for version in old.entry.versions),
+        )
+        moves.append((old, new))
         found[key] = old  # it serves unless the move succeeds
     if is_used and moves:
         folder.move(moves)
@@ -124,7 +133,7 @@ def stale_reason(keys: RunKeys, entry: Entry, *, has_copies: bool = False) -> st
         if version.startswith(RC_PARAMS):
             if version != keys.chart_version:
                 return "Matplotlib's rcParams changed"
-        elif version_of(package := version.partition(" ")[0]) != version:
+        elif version_of(package := version.partition(" ")[0]) != _updated(version, entry):
             return f"the version of {package} changed"
     for digest in entry.classes:
         if digest not in keys.classes:
@@ -134,6 +143,10 @@ def stale_reason(keys: RunKeys, entry: Entry, *, has_copies: bool = False) -> st
     if entry.facts and (change := describe_change(facts_to_check(keys.folder, entry))):
         return change
     return LOST_WRITE if not has_copies and has_lost_write(keys, entry) else ""
+
+
+def _updated(version: str, entry: Entry) -> str:
+    return version if version.startswith(RC_PARAMS) else updated_version(version, entry.created)
 
 
 def pop_stale_reason(keys: RunKeys, key: bytes) -> str:

@@ -100,7 +100,8 @@ class _Forecast:
             self._receipts[task] = found[0] if source is None else map_receipt(found)
 
     def _has_result(self, call: CallKey) -> bool:
-        return not self._calls.isdisjoint((call.digest, call.former_digest, *call.accepted_digests))
+        earlier = call.former_digest, *call.digests_of_0_9, *call.accepted_digests
+        return not self._calls.isdisjoint((call.digest, *earlier))
 
     def _receipt(self, task: TaskId) -> Receipt:
         return self._receipts.get(task) or Receipt()

@@ -28,6 +28,7 @@ from agentflow.execution.cache.fingerprints.bindings import Bindings
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.files import File, path_now
+from agentflow.execution.cache.fingerprints.package_versions import former_versions
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
@@ -230,7 +231,8 @@ class KeySurvey(Survey):
     """The `Survey` of a piece of code for a key."""
 
     def digest_of(self, value: Any) -> bytes:  # noqa: D102
-        self._earlier_set_up = earlier_set_up(value, functools.partial(_digest_of, self.folder))
+        with former_versions(are_used=False):  # the records of the set-up have the present ones
+            self._earlier_set_up = earlier_set_up(value, functools.partial(_digest_of, self.folder))
         self.replaced = replacing(self._earlier_set_up)
         return super().digest_of(value)
 

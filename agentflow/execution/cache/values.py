@@ -18,7 +18,8 @@ import msgspec
 from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.errors import ObjectLost, Unpicklable
-from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.cache.fingerprints.package_versions import version_of
 from agentflow.execution.cache.fingerprints.value_parts import is_small_array
 from agentflow.execution.cache.folder import folder_at
 from agentflow.ids import AttemptId

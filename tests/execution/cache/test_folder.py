@@ -14,7 +14,7 @@ from polling import SOON
 import agentflow as af
 from agentflow._util.system.own_group import is_own_group
 from agentflow.execution.cache import folder
-from agentflow.execution.cache.fingerprints import code_origin
+from agentflow.execution.cache.fingerprints import package_versions
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 on_posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has access lists instead of modes")
@@ -135,11 +135,15 @@ def test_results_that_vanish_one_after_the_other_are_all_computed_again(book, cl
 
 def test_a_result_with_objects_of_another_library_version_is_computed_again(book, cluster, monkeypatch):
     source = "import pandas as pd\ndef values(): return pd.Series([1]).to_numpy()\nflow = af.Workflow()\nflow.add(values)"
-    flow, version = book.restart(source)["flow"], code_origin._version
+    flow, version = book.restart(source)["flow"], package_versions._version
     cluster.submit(flow).wait(SOON)
     for package in ("numpy", "pandas"):
         monkeypatch.setattr(
-            code_origin, "_version", lambda top, new=package: "99" if top == new else version(top)
+            package_versions,
+            "_version",
+            lambda top, new=package: (
+                package_versions.PackageVersion("99", "99") if top == new else version(top)
+            ),
         )
         assert reasons(cluster, flow) == {"values": f"the version of {package} changed"}
     assert cached_tasks(cluster.submit(flow)) == []

@@ -84,7 +84,7 @@ correspond to the result of `_find_code`.
 """
 
 
-_Thorough: TypeAlias = tuple[Fingerprint, Sequence[bytes], tuple[Any, ...]]
+Thorough: TypeAlias = tuple[Fingerprint, Sequence[bytes], tuple[Any, ...]]
 
 
 def code_digest(code: Any) -> bytes:
@@ -166,7 +166,7 @@ class Fingerprinter:
                 self._postponed[key] = known
         return known
 
-    def thorough(self, calls: Iterable[Call]) -> Iterator[_Thorough]:
+    def thorough(self, calls: Iterable[Call]) -> Iterator[Thorough]:
         """Yield each call's whole fingerprint, the digests of its function and arguments, and the code that was hashed.
 
         Consecutive calls that differ only in flat data, as those of most maps do, take all else from the first.
@@ -213,7 +213,7 @@ class Fingerprinter:
         may_share_parts = mutable_columns + has_mutable_constant > 1
         return [] if may_share_parts else columns
 
-    def _examine(self, call: Call) -> _Thorough:
+    def _examine(self, call: Call) -> Thorough:
         try:
             data, hashes, digests = self._hash_data(call)
         except Incomparable as error:

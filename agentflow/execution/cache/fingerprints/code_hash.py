@@ -30,9 +30,9 @@ from agentflow.execution.cache.fingerprints.code_origin import (
     is_installed_package,
     is_local,
     unloaded_edit,
-    version_of,
 )
 from agentflow.execution.cache.fingerprints.configuration import cookies_given, part_used
+from agentflow.execution.cache.fingerprints.package_versions import version_of
 from agentflow.execution.cache.fingerprints.query_variables import (
     QUERY_VARIABLE,
     WORD,

@@ -1,32 +1,23 @@
-"""Identifies where code comes from: an installed package, or the user's own files and cells.
-
-An installed package has the same version string whether or not it has been imported.
-"""
+"""Identifies where code comes from: an installed package, or the user's own files and cells."""
 
 from __future__ import annotations
 
 import functools
-import importlib.util
 import os
 import sys
 import types
 from pathlib import Path
 from typing import Any, Final
 
-from agentflow._compat import MOVED_AFTER_0_5
-from agentflow._util.system.packages import version_in_use
 from agentflow.errors.user_code import is_library
 from agentflow.execution.cache.fingerprints.autoreload import has_autoreloaded
 from agentflow.execution.cache.fingerprints.files import Stamp, stamp_of
+from agentflow.execution.cache.fingerprints.package_versions import file_of, version_of
 from agentflow.execution.cache.observing.patches import original_of
-from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.lookup import find_named
 
 _HEAP_TYPE: Final = 1 << 9
 _IMMUTABLE_TYPE: Final = 1 << 8
-
-_NAME_IN_KEYS: Final = {new: old for old, new in MOVED_AFTER_0_5.items()}
-"""A module of ours keeps its name in keys when it moves. Otherwise results that use it would be computed again."""
 
 
 def is_local(module: str | None) -> bool:
@@ -76,48 +67,7 @@ def is_installed_package(module: str) -> bool:
     (True, False)
     """
     top = module.partition(".")[0]
-    return top in sys.stdlib_module_names or _is_installed(top, _file_of(top))
-
-
-def version_of(module: str) -> str:
-    """Return the name of an installed module with the version of its package."""
-    return f"{_NAME_IN_KEYS.get(module, module)} {_version(module.partition('.')[0])}"
-
-
-_imported_versions: dict[str, tuple[object, str]] = {}
-"""The version of each imported package, with its spec, which a reload replaces. Any thread sets an entry."""
-
-
-def _version(top: str) -> str:
-    if top in sys.stdlib_module_names:
-        return ""
-    if top == "agentflow":
-        return ""  # an upgrade keeps the results of tasks that use it; see `cache.keys.KEY_VERSION`
-    if (spec := module_attribute(sys.modules.get(top), "__spec__")) is None:
-        return _read_version(top)  # a task would import what is installed by then
-    if (known := _imported_versions.get(top)) is None or known[0] is not spec:
-        known = _imported_versions[top] = spec, _read_version(top)
-    return known[1]
-
-
-def _read_version(top: str) -> str:
-    if version := version_in_use(top):
-        return version
-    from importlib import metadata  # slow to import, with `email` and `zipfile`
-
-    try:
-        return metadata.version(top)
-    except (metadata.PackageNotFoundError, ValueError):
-        # The distribution has a different name, as with `sklearn`. Searching all of them takes seconds, so
-        # use the file's stamp.
-        return str(stamp_of(_file_of(top) or ""))
-
-
-def _file_of(top: str) -> str | None:
-    if top in sys.modules:
-        return getattr(sys.modules[top], "__file__", None)
-    spec = importlib.util.find_spec(top) if top else None
-    return None if spec is None else spec.origin
+    return top in sys.stdlib_module_names or _is_installed(top, file_of(top))
 
 
 _loaded: dict[str, tuple[object, Stamp]] = {}

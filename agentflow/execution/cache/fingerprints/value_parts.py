@@ -24,9 +24,10 @@ from agentflow._util.live_handles import USES_HANDLE, LiveHandle
 from agentflow._util.text import a_kind
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.cache.fingerprints.cache_key import how_to_ignore
-from agentflow.execution.cache.fingerprints.code_origin import is_local, version_of
+from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.configuration import configuration_of
 from agentflow.execution.cache.fingerprints.files import File, stamp_of
+from agentflow.execution.cache.fingerprints.package_versions import version_of
 from agentflow.execution.cache.observing.lazy_values import states_behind
 from agentflow.introspection.lookup import find_named, is_a
 from agentflow.introspection.memoized import MEMOIZED
