@@ -8,6 +8,7 @@
 - `reach` is the search of what a function or value reaches.
 - `lookup` finds classes and functions by name.
 - `late_annotations` reads signatures, `cells` the source of notebook cells, and `source` that of lambdas.
+  `statements` finds in source what it writes and calls.
 - `slots`, `memoized` and `global_generators` recognize attributes in slots, cached functions and the global random generators.
 - `attributes` tells the state of an object from its caches.
 """

@@ -2,6 +2,7 @@
 
 import importlib
 import itertools
+import linecache
 import re
 import sys
 import textwrap
@@ -9,6 +10,8 @@ import warnings
 from contextlib import contextmanager
 
 from polling import SOON
+
+from agentflow.introspection.cells import register_cell
 
 _numbers = itertools.count(1)
 
@@ -25,6 +28,7 @@ class Project:
         self.names = {"__name__": "__main__"}
         self._suffix = f"_{next(_numbers)}"
         self._sources = {}
+        self._cells = []
 
     def write(self, **sources):
         self._sources |= sources
@@ -35,7 +39,10 @@ class Project:
         return self
 
     def run(self, cell):
-        exec(self._renamed(cell), self.names)
+        source, file = self._renamed(cell), f"<cell {len(self._cells)} of project{self._suffix}>"
+        register_cell(file, source.splitlines(keepends=True))
+        self._cells.append(file)
+        exec(compile(source, file, "exec"), self.names)
 
     def get(self, expression):
         return eval(self._renamed(expression), self.names)
@@ -49,6 +56,8 @@ class Project:
     def forget(self):
         for name in self._sources:
             sys.modules.pop(name + self._suffix, None)
+        while self._cells:
+            linecache.cache.pop(self._cells.pop(), None)
 
     def map(self, cluster, function, items=range(3), **options):
         """Return the results of a map, and the texts of its warnings."""

@@ -18,7 +18,8 @@ How a run uses the cache:
 An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
 
 `ambient` keeps out the results of a process whose environment or modules are not those that the key describes.
-`set_up` and `set_up_state` let in those of calls that load a model on first use.
+`set_up` and `set_up_state` let in those of calls that load a model on first use, unless `loader_arguments` or
+`program_position` finds that something else may have chosen it.
 `writes` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
 `lost_writes` keeps those of a call that changed a copy from calls on threads.
 `reasons` says which reasons for that need a warning, and `part_names` names what a message can blame.

@@ -75,13 +75,39 @@ def ambient_of(reads: Iterable[tuple[str, str]], set_up: tuple[SetUpState, ...] 
     )
 
 
+def begin_call(ambient: Sequence[Ambient], call: object) -> None:
+    """Check this process before a call changes any variable."""
+    for _, state in _set_up_in(ambient):
+        state.note_start(call)
+    ambient_mismatch(ambient)
+
+
+def end_call(ambient: Sequence[Ambient], call: object) -> str:
+    """Return how this process differs after that call, or ""."""
+    reason = ""
+    for recorded, state in _set_up_in(ambient):
+        state.note_end(call)
+        if recorded.process == process_id() and state.is_set_by_others():
+            reason = (
+                f"`{state.variable}` was set up by other code after the task was submitted; load it with "
+                "@af.once_per_process, which keeps a value for each argument"
+            )
+    return reason or ambient_mismatch(ambient)
+
+
+def _set_up_in(ambient: Iterable[Ambient]) -> list[tuple[Ambient, SetUpState]]:
+    return [
+        (each, state) for each in ambient for state in each.set_up if state.variable.module == each.module
+    ]
+
+
 def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
     """Return how this process differs, or "". It imports nothing, and compares each module only once.
 
     Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
     """
     for recorded in ambient:
-        set_up = [state for state in recorded.set_up if state.variable.module == recorded.module]
+        set_up = [state for _, state in _set_up_in([recorded])] if recorded.set_up else ()
         for state in set_up:
             state.observe_loaders()
             if state.has_too_many_files():

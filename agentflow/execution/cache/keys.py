@@ -551,12 +551,13 @@ class KeyMaker:
                 if (key := (id(fn), *map(id, code))) not in shared:
                     shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
+                reason_of_code = next(filter(None, (reach.uncacheable_reason for reach in reaches)), "")
                 versioned_code = None
             if not fingerprint.incomparable_reason:
                 fingerprint, fingerprinter, earlier = surveyor.fingerprints(call, fingerprint, code)
             in_0_9 = of_0_9.fingerprints(call, fingerprint, reaches) if of_0_9 else ()
-            if fingerprint.incomparable_reason:
-                calls[task] = CallKey(uncacheable_reason=fingerprint.incomparable_reason)
+            if reason := fingerprint.incomparable_reason or reason_of_code:
+                calls[task] = CallKey(uncacheable_reason=reason)
                 continue
             if fingerprint.code != versioned_code:
                 versioned_code = fingerprint.code

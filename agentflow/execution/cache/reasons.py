@@ -23,6 +23,10 @@ LACKED_INPUTS: Final = "it ran without the results of some dependencies"
 REDEFINED: Final = "its run was retried with redefined code"
 CHANGED: Final = "{part} changed after the task was submitted"
 WRITTEN: Final = "{part} is changed by the call, and would not be by a cached result"
+KEEPS_ARGUMENTS: Final = (
+    "what it keeps in {part} of the module {module} may depend on its arguments, so a result may depend on the calls before "
+    "it. A function with @af.once_per_process keeps a value for each argument"
+)
 
 
 class ReasonKind(enum.Enum):
@@ -70,6 +74,7 @@ _KINDS: Final = {
     REDEFINED: ReasonKind.INTENDED,
     CHANGED: ReasonKind.CHANGED,
     WRITTEN: ReasonKind.WRITTEN,
+    KEEPS_ARGUMENTS: ReasonKind.WRITTEN,
 }
 
 

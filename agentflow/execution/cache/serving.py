@@ -498,7 +498,8 @@ class Serving:
             watch = reach.watch if reach.watch in watches else None
             file = changed_file(reach.files, self._keys.folder)
             if part := file or (watch and watch.change(secs, self._ended)):
-                return reasons.CHANGED.format(part=part)
+                is_own = not (file or has_copies) and watch and watch.is_own_change(part)
+                return (reasons.WRITTEN if is_own else reasons.CHANGED).format(part=part)
             # A write to a copy is lost anyway, and has a warning of its own.
             always_written = "" if has_copies else reach.written_variable
             if part := always_written or (watch and watch.written_variable):

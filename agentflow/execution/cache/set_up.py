@@ -4,8 +4,8 @@ A key has such a variable as it was at submission, and the calls then change it.
 of imported modules that it writes, and that are private, or were unset or None. `SetUp` hides their changes from the
 program's checks, and `set_up_state` from those of another process.
 
-Invariant: a value is hidden only while the variables and the code that its writers read are those of the key. Their arguments
-are not compared.
+Invariant: a value is hidden only if the calls have made it, from the variables and the code that are in the key.
+`loader_arguments` rules out their arguments, and `program_position` an assignment by the program.
 """
 
 from __future__ import annotations
@@ -17,8 +17,13 @@ from collections.abc import Collection, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from agentflow.execution.cache import reasons
+from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
 from agentflow.execution.cache.fingerprints.code_hash import Replaced
 from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
+from agentflow.execution.cache.loader_arguments import Loaders
+from agentflow.execution.cache.part_names import code_part
+from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.set_up_state import Digester, SetUpState, first_entries, loaders_of
 from agentflow.execution.module_variables.finding import (
     FILLABLE,
@@ -121,6 +126,10 @@ class SetUp:
         The values that the key describes, for the variables that calls in this process may change.
     may_be_state : bool
         Whether one of these is a number, a list or a set. If that keeps changing, no result so far was right to store.
+    program : ProgramPosition
+        Where the program is.
+    uncacheable_reason : str
+        Set if one of the `initial` variables may depend on the arguments of the call that sets it.
     """
 
     def __init__(
@@ -131,7 +140,8 @@ class SetUp:
     ) -> None:
         own = list(filter(is_users_function, functions))
         names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
-        self._written = variables_written(functions_named(own, names))
+        self._called = functions_named(own, names)
+        self._written = variables_written(self._called)
         self._values = {variable: earlier.get(variable, variable.read()) for variable in self._written}
         # A key does not show whether a variable that does not exist yet is read.
         self._read = {
@@ -145,6 +155,21 @@ class SetUp:
         for variable in self._written:
             if is_blank(variable.read()):
                 _records.pop(variable, None)
+        ignored = {name for fn in own for name in ignored_by(fn)}
+        self._in_key = [
+            each
+            for each in self.initial
+            if each in self._read and ignored.isdisjoint((each.name, ALL_GLOBALS))
+        ]
+        self._loaders = Loaders(self._called, {variable.name for variable in self._written})
+        self.program = ProgramPosition(own)
+        self.uncacheable_reason = self._why_uncacheable()
+
+    def _why_uncacheable(self) -> str:
+        for variable in self._in_key:
+            if self._loaders.may_depend_on_arguments(variable, self._written[variable]):
+                return reasons.KEEPS_ARGUMENTS.format(part=code_part(variable.name), module=variable.module)
+        return ""
 
     def _is_hidden(self, variable: ModuleVariable) -> bool:
         value, written = self._values[variable], self._written[variable]
@@ -159,7 +184,7 @@ class SetUp:
     def note_values(self, code_digest: bytes, digester: Digester) -> str:
         """Record what calls have set up, after a check has found the rest of their code unchanged.
 
-        Return the name of a variable that has changed a second time, and so is no set-up, or "".
+        Return the name of a variable that is no set-up, or "". It has changed a second time, or the program may have set it.
         """
         for variable, initial in self.initial.items():
             value = variable.read()
@@ -169,7 +194,8 @@ class SetUp:
             if record is None or not _is_as_recorded(value, record):
                 digest = _digest(value, digester)
                 # Several threads may load an equal value at once.
-                if record and digest != record.digest and self._is_set_once(variable, value):
+                is_set_again = record and digest != record.digest and self._is_set_once(variable, value)
+                if is_set_again or (variable in self._in_key and self.may_be_the_programs(variable.name)):
                     _records.pop(variable, None)
                     return variable.name
                 codes = record.codes if record else set()
@@ -178,6 +204,14 @@ class SetUp:
             if _length(initial) == _length(record.blank):
                 record.codes.add(code_digest)
         return ""
+
+    def may_be_the_programs(self, name: str) -> bool:
+        """Return whether the program may have written a variable with this name since the submission."""
+        alike = {variable: written for variable, written in self._written.items() if variable.name == name}
+        setters = [fn.__name__ for variable, written in alike.items() for fn in setters_of(variable, written)]
+        # The program may call the task's own function, but it calls a helper to get at the value.
+        getters = [fn for written in alike.values() for fn in written.writers if fn is not self._called[0]]
+        return self.program.may_have_written(name, setters) or any(map(self.program.may_have_called, getters))
 
     def _is_set_once(self, variable: ModuleVariable, value: Any) -> bool:
         """Return whether a second value of a variable would make the results depend on the order of the calls."""
@@ -198,12 +232,13 @@ class SetUp:
         for variable in variables:
             written, value = self._written[variable], self._values[variable]
             is_read = variable in self._read
+            inputs = [*written.writers, *self._loaders.constant_arguments(written)]
             state = SetUpState(
                 variable=variable,
                 digest=digester(value, {}) if is_read and not is_blank(value) else b"",
                 needs_same_value=is_read and bool(written.assigners) and not is_blank(value),
                 entries=first_entries(value, digester) if is_read and not written.assigners else (),
-                inputs=digester(written.writers, hidden) if is_read else b"",
+                inputs=digester(inputs, hidden) if is_read else b"",
                 loaders=loaders_of(written) if is_read else (),
                 token=os.urandom(12),
             )

@@ -65,11 +65,14 @@ _unset_at_start: Final[ContextVar[frozenset[ModuleVariable]]] = ContextVar(
 
 _REMEMBERED: Final = 1024
 
-_set_up_under: Final[dict[ModuleVariable, bytes]] = {}
-"""For each variable, the `inputs` when this process last had it blank, or equal to the program's."""
+_set_up_under: Final[dict[ModuleVariable, dict[int, bytes]]] = {}
+"""For each variable, the `inputs` of the calls that may have set it: they found it blank, and did not leave it so."""
+
+_found_set: Final[dict[ModuleVariable, bool]] = {}
+"""The variables that have been seen with a value since a call last found them blank."""
 
 _verdicts: Final[dict[bytes, bool]] = {}
-"""By `SetUpState.token`. Any thread changes these two, in single operations."""
+"""By `SetUpState.token`. Any thread changes these three, in single operations."""
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
@@ -87,7 +90,7 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
     entries : tuple
         The `first_entries` of a memo. Where a process has the same keys, it must have the same values.
     inputs : bytes
-        The digest of the functions that write it, with all that they read; empty if no result depends on it.
+        The digest of the functions that write it, with all that they read and are given; empty if no result depends on it.
     loaders : tuple of Loader
         These functions.
     token : bytes
@@ -114,6 +117,32 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
             if is_unset:
                 forget_outdated(loader.memo_name)
 
+    def note_start(self, call: object) -> None:
+        """Note that a call begins in this process."""
+        if self.inputs and is_blank(self.variable.read()):
+            if _found_set.pop(self.variable, False):
+                _set_up_under.pop(self.variable, None)
+            _set_up_under.setdefault(self.variable, {})[id(call)] = self.inputs
+
+    def note_end(self, call: object) -> None:
+        """Note that it has ended."""
+        if is_blank(self.variable.read()):
+            _set_up_under.get(self.variable, {}).pop(id(call), None)
+        else:
+            _found_set[self.variable] = True
+
+    def is_set_by_others(self) -> bool:
+        """Return whether the key has it blank, and no call with its inputs is known to have assigned it."""
+        is_assigned = any(not loader.fills for loader in self.loaders)
+        if self.digest or not is_assigned or is_blank(self.variable.read()):
+            return False
+        return not self._is_from_own_inputs()
+
+    def _is_from_own_inputs(self) -> bool:
+        candidates = set(_set_up_under.get(self.variable, {}).copy().values())
+        is_memo = all(loader.fills for loader in self.loaders)  # other functions have other entries
+        return self.inputs in candidates if is_memo else candidates == {self.inputs}
+
     def has_too_many_files(self) -> bool:
         """Return whether the files of a memo are no longer all recorded."""
         return any(each.fills and len(files_of_memo(each.memo_name)) > MEMO_FILES for each in self.loaders)
@@ -121,20 +150,18 @@ class SetUpState(msgspec.Struct, frozen=True, array_like=True):
     def fits(self, digester: Digester) -> bool:
         """Return whether this process's value suits the key. Call it before a call, and afterwards."""
         value = self.variable.read()
-        if not self.inputs:
-            return True
-        if is_blank(value):
-            _set_up_under[self.variable] = self.inputs
+        if not self.inputs or is_blank(value):
             return True
         if (verdict := _verdicts.get(self.token)) is None:
             if len(_verdicts) >= _REMEMBERED:
                 _verdicts.clear()
-            verdict = not self.needs_same_value and _set_up_under.get(self.variable) == self.inputs
+            verdict = not self.needs_same_value and self._is_from_own_inputs()
             if verdict and self.entries:
                 own = dict(first_entries(value, digester))
                 verdict = all(own.get(key, entry) == entry for key, entry in self.entries)
             if not verdict and self.digest and digester(value, {}) == self.digest:
-                _set_up_under[self.variable] = self.inputs
+                _set_up_under[self.variable] = {0: self.inputs}
+                _found_set[self.variable] = True
                 verdict = True
             verdict = _verdicts.setdefault(self.token, verdict)
         return verdict

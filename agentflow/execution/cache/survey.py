@@ -39,8 +39,12 @@ from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
 from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.module_variables.finding import ModuleVariable
 from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.submission.definitions import is_users_function
 from agentflow.execution.task_context.once_per_process import OncePerProcess
+from agentflow.introspection.global_names import assigned_outside
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.parameter_writes import writes_to
+from agentflow.introspection.statements import definition_of, mentions_in
 from agentflow.objects.copying import NEVER_COPIED
 
 CHEAP_SECS: Final = 0.002
@@ -193,6 +197,7 @@ class Survey(CodeHash):
             ambient=ambient_of(self._reads, set_up) if digest else (),
             hints=msgspec.structs.replace(hints, memos=(*hints.memos, *loaders)),
             written_variable=next((name for name, variable in self.written if variable is None), ""),
+            uncacheable_reason=self.set_up.uncacheable_reason if digest else "",
         )
 
     def _watch(self, code: Any, digest: bytes) -> CodeWatch:
@@ -310,6 +315,8 @@ class Reach(msgspec.Struct):
     hints: Hints = Hints()
     written_variable: str = ""
     """The name of a variable that every call writes."""
+    uncacheable_reason: str = ""
+    """Why no key describes the results of its code, although that can be compared."""
 
 
 def parts_of(reaches: Iterable[Reach]) -> dict[str, int]:
@@ -391,6 +398,16 @@ class CodeWatch:
             self._check(task_secs, has_same_bindings=are_same)
             self._checked_at = max(began, self._checked_at)
         return self._change
+
+    def is_own_change(self, part: str) -> bool:
+        """Return whether the code itself writes the variable that has changed, and the program is not suspected of that."""
+        name = name_in(part)
+        own = [fn.__code__ for fn in filter(is_users_function, self._functions)]
+        in_source = (mentions_in(definition) for definition in filter(None, map(definition_of, own)))
+        is_written = any(name in assigned_outside(code) or writes_to(code, name) for code in own) or any(
+            chain[0] == name for mentions in in_source for chain in mentions.written
+        )
+        return is_written and not self._set_up.may_be_the_programs(name)
 
     def check_between_calls(self, task_secs: float) -> None:
         """Check between two calls of a batch, since the next may undo a change. Edits of files are left to `change`."""

@@ -394,7 +394,7 @@ def setters_of(variable: ModuleVariable, written: Written) -> list[FunctionType]
             return _settings[key]
     """
     members = [getattr(each, "__func__", each) for each in _members_of(variable.owner)]
-    candidates = [fn for fn in members if is_users_function(fn) and _has_parameters(fn)]
+    candidates = [fn for fn in members if is_users_function(fn) and has_parameters(fn)]
     mentioning = [fn for fn in candidates if variable.name in reading_of(fn.__code__).names]
     return [fn for fn in mentioning if _is_setter(fn, variable, written)]
 
@@ -413,7 +413,8 @@ def _is_setter(fn: FunctionType, variable: ModuleVariable, written: Written) -> 
     return all(writes_first(fn.__code__, each.name) for each in own)
 
 
-def _has_parameters(fn: FunctionType) -> bool:
+def has_parameters(fn: FunctionType) -> bool:
+    """Return whether a function takes anything but the class of a class method."""
     code = fn.__code__
     takes_any = code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
     takes_class = code.co_varnames[:1] == ("cls",)

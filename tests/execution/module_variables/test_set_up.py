@@ -1,5 +1,10 @@
 """What a module sets up on first use gets no warning, and does not keep results from the cache."""
 
+import os
+import subprocess
+import sys
+import textwrap
+
 import pytest
 from polling import SOON
 
@@ -114,7 +119,8 @@ def test_a_public_variable_that_is_assigned_again_is_no_set_up(project, cluster)
         config="best = None\ndef use(n):\n global best\n if best is None or n > best: best = n\n return best"
     )
     _, _, texts = outcome(project, cluster, range(1, 200))
-    assert ["`best`" in text for text in texts] == [True]
+    assert any("what it keeps in `best`" in text for text in texts)
+    assert cluster.cache.entries().empty
 
 
 def test_an_edited_singleton_does_not_get_the_results_of_another(project, cluster):
@@ -161,7 +167,7 @@ def test_no_result_is_stored_from_private_state_that_threads_keep_changing(proje
     project.write(config=source)
     with af.Cluster(masters=1, cache=tmp_path) as cluster:
         _, [warning] = project.map(cluster, "config.use", max_running=1)
-        assert "changed after" in warning
+        assert "changed after" not in warning
         assert cluster.cache.entries().empty
 
 
@@ -181,3 +187,171 @@ def test_each_process_draws_other_numbers_from_a_generator_that_a_module_has_see
     with af.Cluster(masters=1) as cluster:
         drawn, warned = project.map(cluster, "config.use", range(20), executor="processes")
     assert (len(set(drawn)), warned) == (20, [])
+
+
+# --- Arguments --------------------------------------------------------------------------------------------------
+
+SIZES = "def load(size): return {'small': 2, 'large': 10}[size]\n_it, _all = None, {}\n"
+FROM_ARGUMENTS = {
+    "a getter": "def get(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
+    "def use(size): return get(size)[0]",
+    "the task itself": "def use(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it[0]",
+    "through a local": "def use(size):\n global _it\n name = size.lower()\n if _it is None: _it = [load(name)]\n"
+    " return _it[0]",
+    "in a second step": "def use(size):\n global _it\n if _it is None:\n  _it = []\n  list.append(_it, load(size))\n"
+    " return _it[0]",
+    "two branches": "def use(size):\n global _it\n if size == 'small':\n  if _it is None: _it = [2]\n"
+    " elif _it is None: _it = [10]\n return _it[0]",
+    "two loaders": "def small():\n global _it\n if _it is None: _it = [2]\ndef large():\n global _it\n"
+    " if _it is None: _it = [10]\ndef use(size):\n small() if size == 'small' else large()\n return _it[0]",
+    "two constants": "def get(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
+    "def use(size): return (get('small') if size == 'small' else get('large'))[0]",
+    "a memo with another key": "def use(size):\n if 'it' not in _all: _all['it'] = load(size)\n return _all['it']",
+    "a memo with a part of the key": "def use(size): return _all.setdefault(len(size), load(size))",
+}
+
+
+@pytest.mark.parametrize("source", FROM_ARGUMENTS.values(), ids=FROM_ARGUMENTS)
+def test_what_the_arguments_of_the_first_call_have_set_up_does_not_reach_a_new_program(
+    project, cluster, source
+):
+    project.write(config=SIZES + source)
+    results, _, [warning] = outcome(project, cluster, ["small"])
+    assert (results, "may depend on its arguments" in warning) == ([2], True)
+    assert outcome(project, cluster, ["large"])[0] == [2]  # as in a loop
+    assert outcome(project.restarted(), cluster, ["large"])[0] == [10]
+
+
+WITHOUT_ARGUMENTS = {
+    "the task itself": "def use(size):\n global _it\n if not size: return 0\n if _it is None: _it = [load('small')]\n"
+    " return _it[0] * len(size)",
+    "a default": "def get(size='small'):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
+    "def use(size): return get()[0] * len(size)",
+    "a global": "SIZE = 'small'\ndef get(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
+    "def use(size): return get(SIZE)[0] * len(size)",
+    "a memo": "def use(size):\n if size not in _all: _all[size] = load(size)\n return _all[size]",
+    "a memo of pairs": "def get(size, n):\n key = size, n\n if key in _all: return _all[key]\n value = load(size) * n\n"
+    " _all[key] = value\n return value\ndef use(size): return get(size, len(size))",
+    "a log": "def use(size):\n _all.setdefault(size, []).append(load(size))\n return 1",
+}
+
+
+@pytest.mark.parametrize("source", WITHOUT_ARGUMENTS.values(), ids=WITHOUT_ARGUMENTS)
+def test_a_function_with_arguments_that_do_not_decide_its_set_up_stays_cached(project, cluster, source):
+    project.write(config=SIZES + source)
+    results, *first = outcome(project, cluster, ["small", "large"])
+    assert first == [0, []]
+    assert outcome(project.restarted(), cluster, ["large"]) == (results[1:], 1, [])
+
+
+@pytest.mark.filterwarnings("ignore:.*is not stored")
+@pytest.mark.parametrize("is_one_run", [True, False])
+def test_two_functions_that_ask_one_loader_for_different_models_store_no_wrong_result(
+    project, cluster, is_one_run
+):
+    getter = FROM_ARGUMENTS["a getter"].partition("def use")[0]
+    project.write(
+        config=f"{SIZES}{getter}def first(_): return get('small')[0]\ndef use(_): return get('large')[0]"
+    )
+    if is_one_run:
+        flow = af.Workflow()
+        flow.add(project.get("config.use"), 1, after=[flow.add(project.get("config.first"), 1)])
+        assert cluster.submit(flow).result(timeout=SOON) == 2
+        assert "use" not in set(cluster.cache.entries().function)
+    else:
+        project.map(cluster, "config.first")
+        assert outcome(project, cluster, [1])[0] == [2]
+    assert outcome(project.restarted(), cluster, [1])[0] == [10]
+
+
+# --- The program ------------------------------------------------------------------------------------------------
+
+PRICING = """
+    import threading
+    import agentflow as af
+    _rates = None
+    began, gate = threading.Event(), threading.Event()
+    def rates():
+        global _rates
+        if _rates is None:
+            _rates = {"fee": 2}
+        return _rates
+    def set_fee(fee):
+        global _rates
+        _rates = {"fee": fee}
+    def reset():
+        global _rates
+        _rates = None
+    @af.cache_key(ignore=["began", "gate"])
+    def use(n):
+        began.set()
+        gate.wait(60)
+        return rates()["fee"] * n
+"""
+ASSIGNMENTS = {
+    "an attribute": "config._rates = {'fee': 10}",
+    "a setter": "config.set_fee(10)",
+    "an edit": "config.rates()['fee'] = 10",
+    "a computed name": "setattr(config, '_RATES'.lower(), {'fee': 10})",
+    "a function of the notebook": "raise_fee()",
+    "a function of another module": "helpers.raise_fee()",
+    "a thread": "thread = config.threading.Thread(target=raise_fee); thread.start(); thread.join()",
+}
+RAISE_FEE = "import config\ndef raise_fee(): config._rates = {'fee': 10}"
+MAP = "run = cluster.map(config.use, [1]); config.began.wait(60)"
+WAIT = "config.gate.set()\n{0}results = run.result()"
+PROGRAMS = {
+    "a cell": f"{MAP}\nSTATEMENT\n{WAIT.format('')}",
+    "a function": f"def main():\n global results\n {MAP}\n STATEMENT\n {WAIT.format(' ')}\nmain()",
+    "after a helper": f"def start():\n {MAP}\n return run\nrun = start()\nSTATEMENT\n{WAIT.format('')}",
+    "a loop": f"for n in 0, 1:\n if n:\n  STATEMENT\n else:\n  {MAP}\n{WAIT.format('')}",
+}
+
+
+@pytest.fixture
+def pricing(project, tmp_path):
+    with af.Cluster(masters=1, cache=tmp_path) as project.names["cluster"]:
+        yield project.write(config=PRICING, helpers=RAISE_FEE)
+
+
+@pytest.mark.parametrize(
+    ("program", "statement"),
+    [*(("a cell", each) for each in ASSIGNMENTS), *((each, "an attribute") for each in list(PROGRAMS)[1:])],
+)
+def test_what_the_program_assigns_while_the_first_call_runs_is_not_taken_for_set_up(
+    pricing, program, statement
+):
+    pricing.run(RAISE_FEE)
+    with pricing.warnings() as texts:
+        pricing.run(PROGRAMS[program].replace("STATEMENT", ASSIGNMENTS[statement]))
+    assert (pricing.get("results"), pricing.get("cluster").cache.entries().empty) == ([10], True)
+    assert ["`_rates` changed after the task was submitted" in text for text in texts] == [True]
+
+
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_reset_and_an_assignment_after_the_run_keep_the_results_stored(pricing, program):
+    with pricing.warnings() as texts:
+        pricing.run(PROGRAMS[program].replace("STATEMENT", "config.reset()") + "\nconfig.set_fee(10)")
+    assert (pricing.get("results"), len(pricing.get("cluster").cache.entries()), texts) == ([2], 1, [])
+
+
+LATER_CELL = """
+from IPython.core.interactiveshell import InteractiveShell
+shell = InteractiveShell.instance()
+for cell in {cells!r}:
+    shell.run_cell(cell, store_history=True).raise_error()
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+@pytest.mark.parametrize(
+    ("cell", "stored"), [("raise_fee()", 0), ("%time config._rates = dict(fee=3)", 0), ("1", 1)]
+)
+def test_an_assignment_in_a_later_cell_is_not_taken_for_set_up(tmp_path, cell, stored):
+    (tmp_path / "config.py").write_text(textwrap.dedent(PRICING))
+    start = f"import agentflow as af\n{RAISE_FEE}\ncluster = af.Cluster(masters=1, cache='cache')"
+    cells = [start, MAP, cell, WAIT.format(""), "print(len(cluster.cache.entries()))"]
+    variables = os.environ | {"IPYTHONDIR": str(tmp_path)}
+    command = [sys.executable, "-c", LATER_CELL.format(cells=cells)]
+    assert subprocess.check_output(command, cwd=tmp_path, env=variables, text=True).split()[-1] == str(stored)

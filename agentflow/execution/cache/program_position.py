@@ -1,0 +1,200 @@
+"""Tells whether the program may have written a variable since a submission, while the calls set that variable up.
+
+Python does not record who has assigned a variable. But while a model loads, a program usually only waits for its run. So this
+reads the few statements that each thread can have passed since the submission, the cells that have run, and the user's
+functions that those name.
+
+Invariant: in doubt, the program may have written it. That costs only a recomputation.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import itertools
+import math
+import sys
+import traceback
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.errors.user_code import is_users
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.module_variables.finding import functions_named
+from agentflow.execution.submission.definitions import functions_in
+from agentflow.introspection.bytecode import nested_code
+from agentflow.introspection.cells import current_shell
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.statements import Chain, Mentions, mentions_in, tree_of
+
+_WRITING_ANYTHING: Final = frozenset({"exec", "setattr"})
+
+
+class _Place(NamedTuple):
+    """Where a frame of the user's code is. The frame itself would keep its variables alive."""
+
+    code: CodeType
+    line: int
+    namespace: dict[str, Any]
+
+    def is_in_frame_of(self, other: _Place) -> bool:
+        # IPython compiles each statement of a cell on its own.
+        return (self.code.co_filename, self.code.co_qualname) == (
+            other.code.co_filename,
+            other.code.co_qualname,
+        )
+
+
+_Stacks: TypeAlias = dict[int, list[_Place]]
+"""The user's frames of each thread, outermost first."""
+
+
+class _Passed(NamedTuple):
+    """The statements that may have run."""
+
+    mentions: Mentions
+    """What they name, together with the functions that they reach."""
+    words: frozenset[str]
+    called: list[Any]
+    """The words in their own strings, and what they call themselves."""
+
+
+class ProgramPosition:
+    """Where the program's threads are at a submission. Task threads share it; its fields change in single assignments.
+
+    Parameters
+    ----------
+    own : iterable of function
+        The functions of the calls, which are no part of the program.
+    """
+
+    def __init__(self, own: Iterable[FunctionType]) -> None:
+        self._own = {code for fn in own for code in nested_code(fn.__code__)}
+        self._stacks = self._stacks_now()
+        self._cells = len(_cells_run())
+        self._latest: tuple[object, _Passed] | None = None
+
+    def may_have_written(self, name: str, setters: Collection[str] = ()) -> bool:
+        """Return whether it may have assigned a variable or edited its value, also through functions with these names."""
+        mentions, words, _ = self._passed()
+        return (
+            mentions.writes(name)
+            or name in words  # as in `%time config.RATE = 2`
+            or any(chain[-1] in _WRITING_ANYTHING for chain in mentions.called)
+            or not (mentions.names | words).isdisjoint(setters)
+        )
+
+    def may_have_called(self, function: Any) -> bool:
+        """Return whether one of its statements may have called a function, as one does to edit what that returns."""
+        return any(each is function for each in self._passed().called)
+
+    def _stacks_now(self) -> _Stacks:
+        innermost, stacks = sys._current_frames(), {}
+        for thread, top in innermost.items():
+            frames = [pair for pair in traceback.walk_stack(top) if is_users(pair[0].f_code.co_filename)]
+            places = [_Place(frame.f_code, line or 0, frame.f_globals) for frame, line in reversed(frames)]
+            if places := [place for place in places if place.code not in self._own]:
+                stacks[thread] = places
+        innermost.clear()  # this frame is among them, and the cycle would keep the variables of all the others alive
+        return stacks
+
+    def _passed(self) -> _Passed:
+        now, cells = self._stacks_now(), _cells_run()[self._cells :]
+        state = len(cells), [[place[:2] for place in now.get(thread, ())] for thread in self._stacks]
+        if (latest := self._latest) is not None and latest[0] == state:
+            return latest[1]
+        found = [
+            each for thread, then in self._stacks.items() for each in _between(then, now.get(thread, []))
+        ]
+        direct = Mentions.union([*(mentions for _, mentions in found), *map(_mentions_of_cell, cells)])
+        namespaces = [place.namespace for place, _ in found] + ([current_shell().user_ns] if cells else [])
+        inner = (code for place, _ in found for code in nested_code(place.code) if code is not place.code)
+        reached = {code for code in inner if code.co_name in direct.names}
+        reached.update(fn.__code__ for fn in _functions_named(namespaces, direct.names))
+        everything = Mentions.union([direct, *map(_mentions_of, reached - self._own)])
+        called = [each for chain in direct.called for space in namespaces for each in _along(chain, space)]
+        passed = _Passed(everything, direct.words, called)
+        self._latest = state, passed
+        return passed
+
+
+def _between(then: list[_Place], now: list[_Place]) -> Iterator[tuple[_Place, Mentions]]:
+    """Yield each frame of a thread that may have moved, with what its statements in between name."""
+    is_unmoved = True
+    for before, after in itertools.zip_longest(then, now[: len(then)]):
+        if not (is_unmoved and after and after.is_in_frame_of(before)):
+            is_unmoved = False
+            yield before, _mentions_of(before.code, before.line)
+            continue
+        tree = tree_of(before.code.co_filename)
+        is_unmoved = after.line == before.line and not _loops_around(tree, before.line)
+        if not is_unmoved or before is then[-1]:
+            # A `with` statement ends on its first line.
+            ends = (each.end_lineno or 0 for each in _statements(tree) if each.lineno == after.line)
+            last = after.line if after.line >= before.line else max(before.line, *ends, 0)
+            yield before, _mentions_of(before.code, before.line, last)
+
+
+def _mentions_of(code: CodeType, first: int = 0, last: float | None = None) -> Mentions:
+    """Return what some lines of code name, by default up to its end, with the loops around the first."""
+    tree = tree_of(code.co_filename)
+    if not _statements(tree):  # without its source, any name may be written
+        names = frozenset({*reading_of(code).names, *reading_of(code).strings})
+        chains = frozenset((name,) for name in names)
+        return Mentions(written=chains, called=chains, names=names)
+    if last is None:
+        lines = (line or 0 for part in nested_code(code) for _, _, line in part.co_lines())
+        last = math.inf if code.co_name == "<module>" else max(lines)
+    for loop in _loops_around(tree, first):
+        first, last = min(first, loop.lineno), max(last, loop.end_lineno or 0)
+    return mentions_in(tree, first or code.co_firstlineno, last)
+
+
+@functools.lru_cache(64)
+def _statements(tree: ast.AST) -> list[ast.stmt]:
+    return [node for node in ast.walk(tree) if isinstance(node, ast.stmt)]
+
+
+def _loops_around(tree: ast.AST, line: int) -> list[ast.stmt]:
+    loops = (each for each in _statements(tree) if isinstance(each, ast.For | ast.AsyncFor | ast.While))
+    return [loop for loop in loops if loop.lineno <= line <= (loop.end_lineno or 0)]
+
+
+def _cells_run() -> list[str]:
+    shell = current_shell()
+    cells: list[str] = [] if shell is None else shell.history_manager.input_hist_parsed
+    return cells
+
+
+def _mentions_of_cell(source: str) -> Mentions:
+    try:
+        return mentions_in(ast.parse(source))
+    except SyntaxError:  # it has not run
+        return Mentions()
+
+
+def _along(chain: Chain, namespace: Mapping[str, Any]) -> Iterator[Any]:
+    """Yield the modules, classes and functions to which the names of a chain lead."""
+    for name in chain:
+        if name not in namespace:
+            return
+        value = namespace[name]
+        yield value.__func__ if type(value) in (classmethod, staticmethod) else value
+        namespace = vars(value if issubclass(type(value), ModuleType | type) else type(value))
+
+
+def _functions_named(spaces: list[dict[str, Any]], names: Collection[str]) -> list[FunctionType]:
+    """List the user's functions that some names lead to, also as attributes of the user's modules."""
+    values: list[Any] = []
+    namespaces = list(spaces)
+    searched = {id(namespace) for namespace in namespaces}
+    for namespace in namespaces:
+        for value in (namespace[name] for name in names if name in namespace):
+            if type(value) is not ModuleType:
+                values.append(value)
+            elif is_local(value.__name__) and id(vars(value)) not in searched:
+                searched.add(id(vars(value)))
+                namespaces.append(vars(value))
+    functions = functions_in(values)
+    return functions_named(functions, set(names).union(*(reading_of(fn.__code__).names for fn in functions)))
