@@ -292,6 +292,11 @@ class RunKeys(msgspec.Struct, dict=True):
         """Whether the folder has a note of `lost_writes`, by its key."""
         return self._shared("lost_writes", {})
 
+    @functools.cached_property
+    def noted_settings(self) -> set[tuple[bytes, bytes]]:
+        """The `Findings.settings` that this process has written."""
+        return self._shared("noted_settings", set())
+
     def note_completed(self, tasks: Iterable[TaskId]) -> None:
         """Finish the watches that no other task of the run still needs."""
         if not self._watched:
@@ -551,6 +556,8 @@ class KeyMaker:
                 if (key := (id(fn), *map(id, code))) not in shared:
                     shared[key] = name_of(fn), (settings_reach, *map(surveyor.reach, code))
                 function, reaches = shared[key]
+                edited_settings = b"".join(reach.settings for reach in reaches)
+                clients = b"".join(reach.clients for reach in reaches)
                 reason_of_code = next(filter(None, (reach.uncacheable_reason for reach in reaches)), "")
                 versioned_code = None
             if not fingerprint.incomparable_reason:
@@ -562,6 +569,8 @@ class KeyMaker:
             if fingerprint.code != versioned_code:
                 versioned_code = fingerprint.code
                 version, codes_before = versions.meet(call, fingerprinter, reaches)
+                if clients:  # a result without them in its key has facts about their environment variables
+                    codes_before = [fingerprint.code, *codes_before]
             seed, checksums = b"", _argument_checksums(call, digests)
             if task in seeds:
                 seed = seeds[task].label
@@ -569,7 +578,8 @@ class KeyMaker:
             elif task in joint:
                 seed = JOINT.encode()
                 checksums[JOINT] = 1
-            digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed)
+            seed += edited_settings
+            digest, after = numbering.add(task, fingerprint, takes, before, sources.get(task), seed + clients)
             calls[task] = CallKey(
                 digest=digest,
                 takes=takes,

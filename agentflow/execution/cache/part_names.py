@@ -28,3 +28,8 @@ def package_part(package: str) -> str:
 def is_package_part(part: str) -> bool:
     """Return whether a part is the version of a package."""
     return part.startswith(_PACKAGE)
+
+
+def settings_part(helper: str) -> str:
+    """Return the name of the part for what a memoized helper has returned."""
+    return f"the settings of {helper}()"

@@ -53,6 +53,7 @@ from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
+from agentflow.execution.cache.versions import Note
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.submission.arguments import unwrapped
@@ -369,9 +370,11 @@ class Serving:
         call = self._calls[at]
         if call.digest and id(call.reaches) not in self._lost_writes:
             self._lost_writes.add(id(call.reaches))
-            notes = notes_of_lost_write(call.function, call.checksums(()).parts)
-            with suppress(OSError, InvalidConfig):  # writing the results reports it
-                self._keys.folder.write_all(notes, self._keys.max_bytes)
+            self._write_notes(notes_of_lost_write(call.function, call.checksums(()).parts))
+
+    def _write_notes(self, notes: Sequence[Note]) -> None:
+        with suppress(OSError, InvalidConfig):  # writing the results reports it
+            self._keys.folder.write_all(notes, self._keys.max_bytes)
 
     def withdraw(self, pending: PendingEntries) -> None:
         """Take back the entries of `record_all`, because the attempts failed after all."""
@@ -415,6 +418,9 @@ class Serving:
         if reason := reason or _why_not_value(value, findings, code):
             stale_reason = lookup.pop_stale_reason(self._keys, key)
             return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)
+        if findings.settings and (new := set(findings.settings) - self._keys.noted_settings):
+            self._keys.noted_settings.update(new)
+            self._write_notes([(Entry(key, made, created=time.time()), [b""]) for key, made in new])
         checksums = KeyChecksums(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
         entry = Entry(
             key=key,

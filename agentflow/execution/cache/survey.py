@@ -23,6 +23,7 @@ import msgspec
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of, digest_anywhere
+from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.file_digests import file_digest
 from agentflow.execution.cache.fingerprints.bindings import Bindings
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
@@ -34,7 +35,13 @@ from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
-from agentflow.execution.cache.part_names import code_part, is_package_part, name_in, package_part
+from agentflow.execution.cache.part_names import (
+    code_part,
+    is_package_part,
+    name_in,
+    package_part,
+    settings_part,
+)
 from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
 from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.module_variables.finding import ModuleVariable
@@ -190,14 +197,22 @@ class Survey(CodeHash):
         set_up = self.set_up.states(digest_anywhere) if digest else ()
         hints = hints_of(self, self.memos)
         loaders = [loader.memo_name for state in set_up for loader in state.loaders]
+        settings = {memo.display_name: memo.settings for memo in self.memos if memo.settings}
+        edited = {
+            name: digest_of(sorted(each.edited.items())) for name, each in settings.items() if each.edited
+        }
+        clients = {name: each.clients for name, each in settings.items() if each.clients}
+        in_key = {settings_part(name): zlib.crc32(digest) for name, digest in (clients | edited).items()}
         return Reach(
-            parts=self.all_parts,
+            parts=self.all_parts | in_key,
             files=tuple(self.files.items()),
             watch=self._watch(code, digest) if needs_watch else None,
             ambient=ambient_of(self._reads, set_up) if digest else (),
             hints=msgspec.structs.replace(hints, memos=(*hints.memos, *loaders)),
             written_variable=next((name for name, variable in self.written if variable is None), ""),
             uncacheable_reason=self.set_up.uncacheable_reason if digest else "",
+            settings=digest_of(edited) if edited else b"",
+            clients=digest_of(clients) if clients else b"",
         )
 
     def _watch(self, code: Any, digest: bytes) -> CodeWatch:
@@ -228,7 +243,8 @@ class Survey(CodeHash):
                 helper._renew(is_thorough=True)  # the key has the contents of its large variables too
             objects = (value for _, value in self.seen.values())
             survey = functools.partial(_inputs_of, helper, ignored, self.folder)
-            found.append(memo_of(helper, self.functions, objects, survey))
+            noted = functools.partial(_noted_settings, self.folder) if self.folder else None
+            found.append(memo_of(helper, self.functions, objects, survey, noted))
         return tuple(filter(None, found))
 
 
@@ -250,6 +266,11 @@ def _digest_of(folder: CacheFolder | None, value: Any, replaced: Replaced) -> by
         return survey.digest_of(value)
     except Incomparable:
         return b""
+
+
+def _noted_settings(folder: CacheFolder, key: bytes) -> bytes | None:
+    found = folder.find_all([key], refreshes=False).get(key)
+    return found.entry.digest if found else None
 
 
 def _version_part(installed: bytes) -> dict[str, int]:
@@ -317,6 +338,9 @@ class Reach(msgspec.Struct):
     """The name of a variable that every call writes."""
     uncacheable_reason: str = ""
     """Why no key describes the results of its code, although that can be compared."""
+    settings: bytes = b""
+    clients: bytes = b""
+    """What the values of its memoized helpers add to a key; see `MemoSettings`."""
 
 
 def parts_of(reaches: Iterable[Reach]) -> dict[str, int]:
@@ -372,6 +396,8 @@ class CodeWatch:
         self._folder, self._parts, self._functions = survey.folder, survey.parts, survey.functions
         self.is_frozen = survey.is_frozen and not self._set_up.may_be_state
         self._written, self._memos = survey.written, survey.memos
+        self._unfilled = [memo for memo in self._memos if memo.settings and not memo.settings.present]
+        """The memoized helpers whose settings, if they have any, no call has seen yet."""
         self._bound = Bindings(self._functions)
         self._change = self.written_variable = ""
         self._cost, self._next_check = time.thread_time() - survey.began_cpu_secs, 0.0
@@ -413,7 +439,18 @@ class CodeWatch:
         """Check between two calls of a batch, since the next may undo a change. Edits of files are left to `change`."""
         self._check(task_secs, has_same_bindings=self._bound.are_same(self._functions))
 
+    def _check_new_settings(self) -> None:
+        """Make sure that the first settings which a call has seen in a helper were not edited by the program."""
+        for memo in filter(Memo.has_new_settings, self._unfilled):
+            self._unfilled = [each for each in self._unfilled if each is not memo]
+            if self._set_up.program.may_have_called(memo.helper):
+                memo.distrust_settings()
+                self._change = self._change or settings_part(memo.display_name)
+                self._resolve()
+
     def _check(self, task_secs: float, *, has_same_bindings: bool) -> None:
+        if self._unfilled:
+            self._check_new_settings()
         is_due = not self.is_frozen and (
             self._cost < max(CHEAP_SECS, task_secs) or time.monotonic() >= self._next_check
         )

@@ -34,7 +34,7 @@ FILLABLE: Final = (dict, list, set, deque)
 _PLACEHOLDERS: Final = 16
 """A longer dict is not taken for a table of flags or of models that are still to be loaded."""
 
-_CONSTRUCTORS: Final = ("__init__", "__post_init__", "__setstate__")
+CONSTRUCTORS: Final = ("__init__", "__post_init__", "__setstate__")
 _REFLECTION: Final = frozenset({"__dict__", "dir", "getattr", "vars"})
 
 _DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
@@ -206,7 +206,7 @@ class CodeSearch:
 
     def attributes_set_up(self) -> frozenset[str]:
         """Return the attributes that the code sets up or counts in, as in `if self.model is None: self.model = load()`."""
-        methods = [fn for fn in self.called if fn.__name__ not in _CONSTRUCTORS]
+        methods = [fn for fn in self.called if fn.__name__ not in CONSTRUCTORS]
         return frozenset().union(*(reassigned_attributes(fn.__code__) for fn in methods))
 
     def names(self, variable: ModuleVariable) -> bool:
@@ -393,16 +393,16 @@ def setters_of(variable: ModuleVariable, written: Written) -> list[FunctionType]
                 load("default.json")
             return _settings[key]
     """
-    members = [getattr(each, "__func__", each) for each in _members_of(variable.owner)]
-    candidates = [fn for fn in members if is_users_function(fn) and has_parameters(fn)]
+    candidates = filter(has_parameters, members_of(variable.owner))
     mentioning = [fn for fn in candidates if variable.name in reading_of(fn.__code__).names]
     return [fn for fn in mentioning if _is_setter(fn, variable, written)]
 
 
-def _members_of(owner: Any) -> list[Any]:
-    return [
-        each for each in list(vars(owner).values()) if type(each) in (FunctionType, classmethod, staticmethod)
-    ]
+def members_of(owner: Any) -> list[FunctionType]:
+    """List the user's functions in a module or a class."""
+    members = list(getattr(owner, "__dict__", {}).values())
+    functions = (each.__func__ if type(each) in (classmethod, staticmethod) else each for each in members)
+    return list(filter(is_users_function, functions))
 
 
 def _is_setter(fn: FunctionType, variable: ModuleVariable, written: Written) -> bool:

@@ -30,6 +30,8 @@ from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.cache.observing.patches import listener
 from agentflow.execution.global_state.calls import RunningCall, call_here
+from agentflow.execution.module_variables.plain_data import PlainParts
+from agentflow.execution.module_variables.remembered import MAX_VALUES, Remembered, settings_in
 from agentflow.executors.leaks import detector
 from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here
@@ -79,12 +81,14 @@ class _Failures(NamedTuple):
 class _Value:
     """The cached result for one set of arguments. The lock is held while it is being computed."""
 
-    __slots__ = ("is_made", "lacks_variables", "lock", "value", "variables")
+    __slots__ = ("is_made", "lacks_variables", "lock", "settings", "value", "variables")
 
     def __init__(self) -> None:
         self.lock = free_in_children(threading.RLock())
         self.is_made = False
         self.value: Any = None
+        self.settings: PlainParts = {}
+        """Those in the value when it was made."""
         self.variables: Changes = {}
         """The environment variables that changed while it was computed."""
         self.lacks_variables = False
@@ -107,6 +111,11 @@ class _Version:
         """How often the function has been called. It only ever grows, and `_lock` guards that."""
         self.has_unobserved = self.has_uncacheable = False
         """Whether a value was made outside an observed task, or in one whose result could not be stored."""
+
+    def remembered(self) -> list[Remembered]:
+        """Return its values, unless they are too many to be settings."""
+        values = self.values.copy() if len(self.values) <= MAX_VALUES else {}
+        return [Remembered.of(key, kept.value, kept.settings) for key, kept in values.items() if kept.is_made]
 
     def note_failure(self, value: _Value, call: RunningCall, error: Exception) -> None:
         """Count a failure, and keep its exception for the other calls of the round."""
@@ -177,6 +186,7 @@ class OncePerProcess(Generic[P, T]):
                 if not kept.is_made:  # another thread may have computed it while this one waited
                     before = _unobserved_variables()
                     kept.value = self._load_unless_failed(version, kept, args, kwargs)
+                    kept.settings = settings_in(kept.value)
                     kept.variables = changes_between(before, _unobserved_variables())
                     observation = listener.get()
                     # A thread keeps the observation of the task that has started it, also after that has ended.

@@ -17,7 +17,7 @@ with `Findings`: facts about files, which are stored in the entry and checked at
   `new_generators` warns of those that `task_seed=` misses.
 - `catalogs` looks behind the views of DuckDB. `hidden_reads` recognizes the reads that no hook can see.
 - `memos` distrusts a memoized helper that may remember an answer from other variables or unobserved files.
-  `memo_files` has the files that such a helper has read.
+  `memo_files` has the files that such a helper has read, and `memo_settings` the settings in what it has returned.
 - `lazy_values` finds the files behind a lazy frame, which count as a part of its value.
 - `replaced_files` finds those that xarray still reads after they were replaced.
 

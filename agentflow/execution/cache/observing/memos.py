@@ -25,7 +25,10 @@ from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
 from agentflow.execution.cache.observing.facts import subject_of
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
-from agentflow.execution.cache.part_names import code_part
+from agentflow.execution.cache.observing.memo_settings import Digests, MemoSettings, settings_of
+from agentflow.execution.cache.part_names import code_part, settings_part
+from agentflow.execution.cache.reasons import CHANGED
+from agentflow.execution.module_variables.remembered import Remembered, remembered_by
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
@@ -81,6 +84,8 @@ class Memo:
     inputs: Inputs
     loader: tuple[Name, bytes] | None
     """The arguments of `version_here`, if it is a `once_per_process` function."""
+    settings: MemoSettings | None = None
+    """Those of its values, if its call may be cached."""
     helper: Any = None
     holders: dict[int, tuple[weakref.ref[Any], Inputs]] = dataclasses.field(default_factory=dict)
     """The objects that it may get as arguments, such as `self`, with the attributes that its code names, by `id`."""
@@ -96,6 +101,7 @@ class Memo:
             self.reads_variables,
             self.inputs,
             self.loader,
+            self.settings,
         )
 
     @property
@@ -108,6 +114,11 @@ class Memo:
         """Whether its code shows that it reads something besides its arguments."""
         return self.reads_files or self.reads_variables
 
+    @property
+    def is_in_key(self) -> bool:
+        """Whether the key has all of its value, so that it does not matter from what that was made."""
+        return self.settings is not None and self.settings.is_whole
+
     def note_change(self) -> None:
         """Distrust the helper if its inputs have changed while tasks were running, which may have filled it."""
         if type(self.helper) is MEMOIZED and not self.is_unchanged():
@@ -115,11 +126,31 @@ class Memo:
                 history = _histories.setdefault(self.helper, _History())
                 history.suspect_period = "while its variables were changing"
 
+    def has_new_settings(self) -> bool:
+        """Return whether the program's `functools.cache` function has settings that it lacked at the submission."""
+        if self.settings is None or type(self.helper) is not MEMOIZED:
+            return False
+        return any(
+            each.parts and each.arguments not in self.settings.present for each in remembered_by(self.helper)
+        )
+
+    def distrust_settings(self) -> None:
+        """Forget what the helper seemed to have made, because the program may have edited that before a call saw it."""
+        with _lock:
+            _histories.setdefault(self.helper, _History()).may_be_edited = True
+
 
 def memo_of(
-    helper: Any, functions: Collection[FunctionType], objects: Iterable[Any], survey: Callable[[Any], Inputs]
+    helper: Any,
+    functions: Collection[FunctionType],
+    objects: Iterable[Any],
+    survey: Callable[[Any], Inputs],
+    noted: Callable[[bytes], bytes | None] | None,
 ) -> Memo | None:
-    """Describe a memoized helper, given the functions and objects that its call reaches. Return None if it needs no check."""
+    """Describe a memoized helper, given the functions and objects that its call reaches. Return None if it needs no check.
+
+    If the call may be cached, `noted` reads the cache's note on some settings by its key.
+    """
     fn, is_loader = helper.__wrapped__, type(helper) is OncePerProcess
     if not is_loader and not is_local(getattr(helper, "__module__", None)):
         return None  # a library's own reads none of the user's variables
@@ -140,7 +171,7 @@ def memo_of(
     own_names = {code_part(func.__code__.co_qualname.rpartition(">.")[2]) for func in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
     may_read_files = reads_files or inputs.is_opaque
-    if is_loader and not may_read_files and not (inputs.has_helpers and reads_variables):
+    if is_loader and not (noted or may_read_files or (inputs.has_helpers and reads_variables)):
         return None  # a loader runs again by itself when its variables change
 
     def is_unchanged() -> bool:
@@ -158,9 +189,33 @@ def memo_of(
         reads_variables=reads_variables,
         inputs=inputs,
         loader=helper._identity() if is_loader else None,
+        settings=_settings_of(helper, functions, inputs.digest, noted) if noted else None,
         helper=helper,
         holders=holders,
         is_unchanged=is_unchanged,
+    )
+
+
+def _settings_of(
+    helper: Any, functions: Collection[FunctionType], identity: bytes, noted: Callable[[bytes], bytes | None]
+) -> MemoSettings:
+    if type(helper) is OncePerProcess:
+        version = version_here(*helper._identity())
+        values = version.remembered() if version else []
+        has_unobserved = version is not None and version.has_unobserved
+        return settings_of(helper, values, functions, identity, noted, has_unobserved=has_unobserved)
+    with _lock:
+        history = _histories.get(helper) or _History()
+        # Whatever has run or cleared it since the last observed call was not observed.
+        has_run = not history.users and _has_run(history, _counts(helper))
+        made = {} if history.may_be_edited else history.settings.copy()
+    return settings_of(
+        helper,
+        remembered_by(helper),
+        functions,
+        identity,
+        lambda key: made.get(key) or noted(key),
+        has_unobserved=has_run or history.has_unobserved,
     )
 
 
@@ -207,6 +262,12 @@ class _History:
     """Its counts when the last observed call ended."""
     suspect_period: str = ""
     """When some of its entries were made, if that is a reason to distrust them."""
+    has_unobserved: bool = False
+    """Whether it has run outside an observed call."""
+    settings: Digests = dataclasses.field(default_factory=dict)
+    """What calls have first found in its values, by `MemoSettings.note_key`."""
+    may_be_edited: bool = False
+    """Whether the program may have been quicker."""
 
 
 _histories: Final[weakref.WeakKeyDictionary[Any, _History]] = weakref.WeakKeyDictionary()
@@ -258,9 +319,22 @@ class MemoUse:
     def suspect_load(self) -> str:
         """Return the reason if a loader cannot be trusted any more, or "". The call may have waited for another thread's load."""
         for memo, _, _ in self._loaders:
-            if period := _suspect_period_of_loader(memo):
+            if not memo.is_in_key and (period := _suspect_period_of_loader(memo)):
                 return _remembers(memo, period)
         return ""
+
+    def check_settings(self) -> tuple[str, Digests]:
+        """Return the reason if a helper has other settings than the key stands for, and those for the cache to note."""
+        new: Digests = {}
+        for memo in self._memos:
+            if memo.settings is None:
+                continue
+            for values, made in _values_of(memo):
+                found = memo.settings.check(values, made, is_shared=memo.helper is not None)
+                if found is None:
+                    return _why_settings_differ(memo), {}
+                new |= found
+        return "", new
 
     def outdated_file(self) -> str:
         """Return the reason if a helper remembers a file or an environment variable that has changed since, or ""."""
@@ -280,7 +354,7 @@ class MemoUse:
         self._distrust(memo, suspect_period)
 
     def _distrust(self, memo: Memo, period: str) -> None:
-        if period and not self.uncacheable_reason:
+        if period and not (self.uncacheable_reason or memo.is_in_key):
             self.uncacheable_reason = _remembers(memo, period)
 
     def close(self) -> None:
@@ -314,18 +388,48 @@ def _catch_up(history: _History, memo: Memo, counts: _Counts) -> None:
     """Note what has happened to a helper while no observed call was using it."""
     if not counts.runs:
         history.memo, history.suspect_period = detached(memo), ""
+        history.settings, history.has_unobserved, history.may_be_edited = {}, False, False
         return
-    before = history.counts
-    # After more calls with the same inputs the entries still fit. After a `cache_clear` they may be from any inputs.
-    is_new = history.memo is None or counts.runs < before.runs or counts.hits < before.hits
-    # A run that began during an observed call may have ended after it, in a thread that the call left behind.
-    has_run = is_new or counts.runs != before.runs or counts.entries != before.entries
+    is_new, has_run = _is_refilled(history, counts), _has_run(history, counts)
+    history.has_unobserved |= has_run
     if has_run and memo.reads_files:
         history.suspect_period = _FILES
     elif is_new and _may_differ(memo):
         history.suspect_period = _VARIABLES
     elif is_new:
         history.memo = detached(memo)
+
+
+def _is_refilled(history: _History, counts: _Counts) -> bool:
+    """Return whether the entries may be from any inputs, as after a `cache_clear`."""
+    return history.memo is None or counts.runs < history.counts.runs or counts.hits < history.counts.hits
+
+
+def _has_run(history: _History, counts: _Counts) -> bool:
+    # A run that began during an observed call may have ended after it, in a thread that the call left behind.
+    has_grown = counts.runs != history.counts.runs or counts.entries != history.counts.entries
+    return has_grown or _is_refilled(history, counts)
+
+
+def _values_of(memo: Memo) -> list[tuple[list[Remembered], Digests]]:
+    """Return the values of each of a helper's caches in this process, with the `settings` of its history."""
+    if memo.loader:
+        version = version_here(*memo.loader)
+        return [(version.remembered(), {})] if version else []
+    with _lock:
+        return [
+            (remembered_by(cache), history.settings if (history := _histories.get(cache)) else {})
+            for cache in _caches_of(memo)
+        ]
+
+
+def _why_settings_differ(memo: Memo) -> str:
+    if memo.helper is not None:
+        return CHANGED.format(part=settings_part(memo.display_name))
+    return (
+        f"{settings_part(memo.display_name)} are different in the process that ran it, which an edit by your program does "
+        "not reach; pass the value as an argument"
+    )
 
 
 def _may_differ(memo: Memo) -> bool:

@@ -80,6 +80,8 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     """Whether the call had copies of the program's variables."""
     has_lost_write: bool = False
     """Whether calls of its function have been seen to change those."""
+    settings: tuple[tuple[bytes, bytes], ...] = ()
+    """The notes that the cache needs on what its memoized helpers have made; see `memo_settings`."""
 
 
 class Observed(NamedTuple):
@@ -404,14 +406,17 @@ class Observation:
         if self._window is not None:
             WATCH.close(self._window)
         reason = self.uncacheable_reason or PATCHES.uncacheable_reason
+        settings: tuple[tuple[bytes, bytes], ...] = ()
         if self._memo_use is not None:
-            reason = reason or self._memo_use.suspect_load()
+            mismatch, made = self._memo_use.check_settings()
+            reason = reason or self._memo_use.suspect_load() or mismatch
+            settings = tuple(made.items())
         if len(self.journal) > FEW_USES and (pending := self._pending_facts()) is not None:
             return Findings(tuple(pending), reason)
         memos = self._code.memos
         randomness = self.draws.close(value) if self.is_cached else ""
         if self.is_cached and not (self._files or self.journal or memos):
-            return Findings((), reason, randomness, self.has_chart)
+            return Findings((), reason, randomness, self.has_chart, settings=settings)
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self.is_cached else 0.0
         files = self.files
         if not all(map(files.has_read, self._given_names() + self._code.names)):
@@ -427,7 +432,9 @@ class Observation:
                 for fact in facts
                 if fact.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(fact.path), self._declared)
             ]
-        return Findings(facts_to_store(facts, spare_secs), reason, randomness, self.has_chart)
+        return Findings(
+            facts_to_store(facts, spare_secs), reason, randomness, self.has_chart, settings=settings
+        )
 
     def _why_files_were_missed(self, facts: list[Fact]) -> str:
         """Return the reason if the call is known to have used files that were not seen, and declares none."""

@@ -1,0 +1,155 @@
+"""Follows the plain settings of what a memoized helper has returned, which a program may edit: `get_settings().rate = 10`.
+
+A key describes a helper by its code, and so stands for the settings as the helper *made* them. It has the settings themselves
+only if they differ from those. A `once_per_process` function knows what it has made. For a `functools.cache` function it is
+what the call that ran it has found, in this process or, by a note in the cache, in another.
+
+Invariant: a result is stored only if the helper in the process that computed it has the settings that its key stands for.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from types import FunctionType
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from agentflow.execution.cache.entry_files import digest_of
+from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash
+from agentflow.execution.cache.fingerprints.value_hash import Budget
+from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.module_variables.finding import CONSTRUCTORS, functions_named
+from agentflow.execution.module_variables.plain_data import NOT_PLAIN, PlainParts, without
+from agentflow.execution.module_variables.program_writes import program_mentions
+from agentflow.execution.module_variables.remembered import NO_ARGUMENTS, Remembered
+from agentflow.execution.submission.definitions import functions_called, is_users_function
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.global_names import assigned_attributes
+from agentflow.introspection.statements import definition_of, mentions_in
+
+Digests: TypeAlias = dict[bytes, bytes]
+"""A digest of the settings in each value that a helper remembers, by that of its arguments."""
+
+_FILLED: Final = "*"
+"""Is among the names of the state if the calls fill the helper's value itself."""
+
+
+# Pickled into homes: its module, its name and the order of its fields must stay.
+class MemoSettings(NamedTuple):
+    """The settings of a helper's values at a submission.
+
+    Attributes
+    ----------
+    identity : bytes
+        The digest of the helper with all that it reads.
+    state : frozenset of str
+        The attributes and keys that the calls write. They are no settings.
+    present : Digests
+        Those of the program's values.
+    edited : Digests
+        Those among them that are in the key.
+    is_whole : bool
+        Whether the key thereby has all that the helper returns.
+    clients : bytes
+        The digest of the clients that it has made outside a task, whose environment variables nothing has observed.
+    """
+
+    identity: bytes
+    state: frozenset[str]
+    present: Digests
+    edited: Digests
+    is_whole: bool
+    clients: bytes
+
+    def note_key(self, arguments: bytes) -> bytes:
+        """Return the key of the note that has the digest of the settings which the helper makes for some arguments."""
+        return digest_of("settings", self.identity, sorted(self.state), arguments)
+
+    def digest_of(self, parts: PlainParts) -> bytes:
+        """Return the digest of the settings among some parts."""
+        kept = {} if _FILLED in self.state else without(parts, self.state)
+        return digest_of(sorted(pair for pair in kept.items() if pair[1] != NOT_PLAIN))
+
+    def check(self, values: Sequence[Remembered], made: Digests, *, is_shared: bool) -> Digests | None:
+        """Return None if a helper has other settings after a call than its key stands for, and else those to be noted.
+
+        `made` gains what is seen for the first time. A helper that `is_shared` is the program's own.
+        """
+        new = {}
+        for each in (each for each in values if each.parts):
+            digest = self.digest_of(each.parts)
+            if each.arguments in (self.present if is_shared else self.edited):
+                expected = self.present[each.arguments]
+            elif each.first_parts is not None:
+                expected = self.digest_of(each.first_parts)
+            else:
+                expected = made.setdefault(self.note_key(each.arguments), digest)
+                if each.arguments not in self.present:
+                    new[self.note_key(each.arguments)] = digest
+            if digest != expected:
+                return None
+        return new
+
+
+def settings_of(
+    helper: Any,
+    values: Sequence[Remembered],
+    functions: Collection[FunctionType],
+    identity: bytes,
+    made: Callable[[bytes], bytes | None],
+    *,
+    has_unobserved: bool,
+) -> MemoSettings:
+    """Describe the values of a helper, given the functions that its call reaches. `made` reads a note by its key."""
+    settings = MemoSettings(identity, _state_of(helper, functions), {}, {}, False, b"")
+    for each in (each for each in values if each.parts and _FILLED not in settings.state):
+        digest = settings.present[each.arguments] = settings.digest_of(each.parts)
+        if each.first_parts is not None:
+            is_edited = digest != settings.digest_of(each.first_parts)
+        elif (first := made(settings.note_key(each.arguments))) is not None:
+            is_edited = digest != first
+        else:
+            # A helper with arguments is mostly a memo of results, whose entries would make each key a new one.
+            is_edited = each.arguments == NO_ARGUMENTS or _may_be_edited(helper, each.parts)
+        if is_edited:
+            settings.edited[each.arguments] = digest
+    code = getattr(helper.__wrapped__, "__code__", None)
+    has_one_value = code is not None and not (code.co_argcount or code.co_kwonlyargcount) and len(values) == 1
+    is_whole = has_one_value and bool(settings.edited) and _is_plain(values[0].parts, settings.state)
+    clients = [digest for each in values if has_unobserved and (digest := _digest_of_client(each.value))]
+    return settings._replace(is_whole=is_whole, clients=digest_of(sorted(clients)) if clients else b"")
+
+
+def _is_plain(parts: Mapping[tuple[str, ...], bytes], state: frozenset[str]) -> bool:
+    return all(digest != NOT_PLAIN and state.isdisjoint(path) for path, digest in parts.items())
+
+
+def _may_be_edited(helper: Any, parts: PlainParts) -> bool:
+    mentions = program_mentions(helper.__module__)
+    return any(map(mentions.writes, {helper.__name__, *(name for path in parts for name in path)}))
+
+
+def _state_of(helper: Any, functions: Collection[FunctionType]) -> frozenset[str]:
+    """Return the attributes and keys that the calls' own code writes, apart from the helper and constructors."""
+    own = list(filter(is_users_function, functions))
+    names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
+    making = functions_called([helper.__wrapped__])
+    state: set[str] = set()
+    for fn in functions_named(own, names | {"__call__"}):
+        if fn in making or fn.__name__ in CONSTRUCTORS:
+            continue
+        state.update(assigned_attributes(fn.__code__))
+        if definition := definition_of(fn.__code__):
+            state.update(chain[-1] for chain in mentions_in(definition).written if len(chain) > 1)
+            if (helper.__name__,) in {chain[-1:] for chain in mentions_in(definition).written}:
+                state.add(_FILLED)
+    return frozenset(state)
+
+
+def _digest_of_client(value: Any) -> bytes:
+    hashed = CodeHash(Budget(CODE_BYTES))
+    try:
+        digest = hashed.digest_of(value)
+    except Incomparable:  # a client is small, and is understood
+        return b""
+    return digest if hashed.has_filtered_client else b""

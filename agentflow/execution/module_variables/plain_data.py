@@ -1,0 +1,130 @@
+"""Takes a settings object apart into its plain values, so that two can be compared part by part."""
+
+from __future__ import annotations
+
+import argparse
+import datetime
+import decimal
+import enum
+import fractions
+import hashlib
+import marshal
+import uuid
+from collections.abc import Collection
+from pathlib import PurePath
+from types import SimpleNamespace
+from typing import Any, Final, TypeAlias
+
+from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.introspection.attributes import is_cache, own_attributes
+from agentflow.introspection.lookup import is_a
+from agentflow.introspection.reach import SCALARS
+from agentflow.introspection.slots import slot_values
+
+PlainParts: TypeAlias = dict[tuple[str, ...], bytes]
+"""The digest of each plain value, by the names that lead to it. A value may be a secret."""
+
+NOT_PLAIN: Final = b""
+"""Takes the place of the digest of a part that is too large, or is a model, a client or the like."""
+
+MAX_ITEMS: Final = 1000
+"""By default, a longer container is not plain. A cache compares settings after each call."""
+
+_MAX_ENTRIES: Final = 256
+_MAX_PARTS: Final = 2048
+_MAX_DEPTH: Final = 6
+
+_KNOWN_BY_REPR: Final = (
+    *(PurePath, uuid.UUID, decimal.Decimal, fractions.Fraction, range),
+    *(datetime.date, datetime.time, datetime.timedelta),
+)
+_BASES_WITHOUT_STATE: Final = frozenset({"abc", "builtins", "pydantic", "pydantic_settings", "typing"})
+
+
+def plain_parts(value: Any, max_items: int = MAX_ITEMS) -> PlainParts:
+    """Return the plain parts of a value.
+
+    Examples
+    --------
+    >>> parts = plain_parts({"db": SimpleNamespace(port=1, connect=print), "words": ["a"]})
+    >>> [(path, digest != NOT_PLAIN) for path, digest in parts.items()]
+    [(('words',), True), (('db', 'port'), True), (('db', 'connect'), False)]
+    """
+    parts: PlainParts = {}
+    waiting: list[tuple[tuple[str, ...], Any]] = [((), value)]
+    for path, each in waiting:
+        has_room = len(path) < _MAX_DEPTH and len(waiting) < _MAX_PARTS
+        entries = entries_of(each) if has_room else {}
+        if entries:
+            waiting += [((*path, name), entry) for name, entry in entries.items()]
+        else:
+            parts[path] = _digest_of(each, max_items)
+    return parts
+
+
+def without(parts: PlainParts, names: Collection[str]) -> PlainParts:
+    """Leave out the parts to which one of these names leads."""
+    return {path: digest for path, digest in parts.items() if not any(name in names for name in path)}
+
+
+def is_record(value: Any) -> bool:
+    """Return whether an object only holds the user's values. A subclass of a library's model has state of its own."""
+    kind = type(value)
+    if kind in (SimpleNamespace, argparse.Namespace):
+        return True
+    if not is_local(kind.__module__) or issubclass(kind, type | enum.Enum):
+        return False
+    bases = (str(base.__module__) for base in kind.__mro__)
+    return all(is_local(base) or base.partition(".")[0] in _BASES_WITHOUT_STATE for base in bases)
+
+
+def entries_of(value: Any) -> dict[str, Any]:
+    """Return the entries of a short dict, the attributes of a record, or the items of a short list that is not flat."""
+    kind = type(value)
+    if kind in SCALARS:
+        return {}
+    if issubclass(kind, dict):
+        entries = dict.copy(value) if len(value) <= _MAX_ENTRIES else {}
+        return {_name_of(key): entry for key, entry in entries.items()}
+    if issubclass(kind, list | tuple):
+        is_nested = len(value) <= _MAX_ENTRIES and not SCALARS.issuperset(map(type, value))
+        return {str(at): item for at, item in enumerate(value)} if is_nested else {}
+    if not is_record(value):
+        return {}
+    attributes = own_attributes(value) | slot_values(value)
+    # pydantic has slots for its own records, such as which fields were given.
+    names = [name for name in attributes if not (name.startswith("__") or is_cache(kind, name))]
+    return {name: attributes[name] for name in names} | (attributes.get("__pydantic_extra__") or {})
+
+
+def _name_of(key: Any) -> str:
+    if type(key) is str:
+        return key
+    if isinstance(key, type):  # as in a table of singletons
+        return key.__name__
+    return _digest_of(key, MAX_ITEMS).hex()
+
+
+def _digest_of(value: Any, max_items: int) -> bytes:
+    kind = type(value)
+    if kind in SCALARS:
+        data = marshal.dumps(value, 2)  # later formats depend on the counts of references
+    elif issubclass(kind, enum.Enum):
+        data = f"{kind.__name__}.{value._name_}".encode()
+    elif issubclass(kind, _KNOWN_BY_REPR) or is_a(value, "numpy", "generic"):
+        data = ascii(value).encode()
+    elif issubclass(kind, list | tuple | set | frozenset | dict) and len(value) <= max_items:
+        items = [*value, *value.values()] if issubclass(kind, dict) else list(value)
+        digests = [_digest_of(item, 0) for item in items]
+        if not all(digests):
+            return NOT_PLAIN
+        data = kind.__name__.encode() + b"".join(
+            sorted(digests) if issubclass(kind, set | frozenset) else digests
+        )
+    else:
+        return NOT_PLAIN
+    return hashlib.sha256(data).digest()[:16]
+
+
+NONE: Final = _digest_of(None, 0)
+"""The digest of None."""

@@ -1,0 +1,67 @@
+"""Reads the values that a `functools.cache` or `once_per_process` function remembers, without calling it."""
+
+from __future__ import annotations
+
+import gc
+import hashlib
+from typing import Any, Final, NamedTuple
+
+from agentflow.execution.module_variables.plain_data import PlainParts, is_record, plain_parts
+
+MAX_VALUES: Final = 16
+"""A helper with more values is a memo of results, and has no settings."""
+
+
+class Remembered(NamedTuple):
+    """A value, the digest of its arguments, and its `settings_in`, also as the helper returned it if that is known."""
+
+    arguments: bytes
+    value: Any
+    parts: PlainParts
+    first_parts: PlainParts | None = None
+
+    @classmethod
+    def of(cls, key: Any, value: Any, first_parts: PlainParts | None = None) -> Remembered:
+        """Describe an entry of a helper."""
+        return cls(_digest_of_key(key), value, settings_in(value), first_parts)
+
+
+def settings_in(value: Any) -> PlainParts:
+    """Return the plain parts of a dict or a record; nothing for other values, which a program cannot edit or rarely does."""
+    return plain_parts(value) if issubclass(type(value), dict) or is_record(value) else {}
+
+
+def remembered_by(memoized: Any) -> list[Remembered]:
+    """Return the values of a `functools.cache` or `lru_cache` function.
+
+    Only the garbage collector can ask for them: the function refers to its table, and one with a `maxsize` also to each
+    key and, next, to its result.
+
+    Examples
+    --------
+    >>> import functools
+    >>> for maxsize in (None, 2):
+    ...     double = functools.lru_cache(maxsize)(lambda n: 2 * n)
+    ...     _ = double(1), double(2)
+    ...     print([each.value for each in remembered_by(double)])
+    [2, 4]
+    [2, 4]
+    """
+    info = memoized.cache_info()
+    if not 0 < info.currsize <= MAX_VALUES:
+        return []
+    held = gc.get_referents(memoized)
+    tables = [each for each in held if type(each) is dict and each is not vars(memoized)]
+    if not tables:  # it is a copy of a notebook's function, which passes its calls on
+        return []
+    if info.maxsize is None:
+        return [Remembered.of(key, value) for key, value in tables[-1].copy().items()]
+    keys, rest = set(map(id, tables[-1].copy())), iter(held)
+    return [Remembered.of(key, next(rest, None)) for key in rest if id(key) in keys]
+
+
+def _digest_of_key(key: Any) -> bytes:
+    return hashlib.sha256(ascii(sorted(plain_parts(key).items())).encode()).digest()
+
+
+NO_ARGUMENTS: Final = _digest_of_key(())
