@@ -75,3 +75,34 @@ class Project:
 
     def _renamed(self, source):
         return re.sub(r"\b(config|helpers)\b", rf"\1{self._suffix}", textwrap.dedent(source))
+
+
+_BODY = "def model(): return int(pathlib.Path(FILE).read_text()), os.urandom(8)"
+
+# The module, the cell, and the statement that clears the memo.
+RELOADED = {
+    "a module's loader": (f"@af.once_per_process\n{_BODY}", "get = config.model", "config.model.release()"),
+    "a notebook's loader": ("", f"@af.once_per_process\n{_BODY}\nget = model", "model.release()"),
+    "a module's memo": (f"@functools.cache\n{_BODY}", "get = config.model", "config.model.cache_clear()"),
+    "a memoized method": (
+        f"class A:\n @staticmethod\n @functools.lru_cache\n {_BODY}",
+        "get = lambda: config.A.model()",
+        "config.A.model.cache_clear()",
+    ),
+}
+
+
+def check_reloading(project, cluster, kind, file):
+    """Check that the only process of a cluster loads a model again after the program has cleared it, and only then."""
+    module, cell, clear = RELOADED[kind]
+    prelude = f"import functools, os, pathlib\nimport agentflow as af\nFILE = {str(file)!r}\n"
+    project.write(config=prelude + module).run(f"{prelude}{cell}\ndef use(_): return get()")
+    for weight in (1, 2):
+        file.write_text(str(weight))
+        project.run(clear)
+        (first,), (second,) = (set(project.map(cluster, "use")[0]) for _ in range(2))
+        assert (first[0], second) == (weight, first)
+    run = cluster.submit(project.get("use"), 0).wait(SOON)
+    file.write_text("3")
+    project.run(clear)
+    assert run.retry(failed_only=False).result(timeout=SOON)[0] == 3

@@ -53,6 +53,7 @@ from agentflow.core.control.commands import (
     Reprioritize,
     RetryRun,
     SubmitRun,
+    TaskOptions,
     Tick,
 )
 from agentflow.core.control.placement import MAX_NESTING
@@ -111,6 +112,7 @@ from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
+from agentflow.serialization.memo_tokens import cleared_here
 
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
@@ -287,6 +289,8 @@ class RunManager:
             warn_of_no_cache()
         refuse_lost_writes(table.calls)
         command = self._choose_placements(command, table)
+        if table.placements or self.backend.sends_functions():
+            table.settings = table.settings._replace(cleared=cleared_here())
         self._draws.keep_apart(flow, command, table, found.sources)
         self._warn_of_mistakes(command, table)
         watch = self._watch(request, code, command, table)
@@ -296,6 +300,7 @@ class RunManager:
         progress.marks = code.marks
         progress.definitions = definitions_of(code.functions)
         progress.placements = table.placements
+        progress.cleared = table.settings.cleared
         progress.watch = watch
         progress.failing = request.failing
         if request.plan is not None:
@@ -452,11 +457,14 @@ class RunManager:
     # --- Submitting: warning --------------------------------------------------------------------------------
 
     def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> None:
-        """Warn of the mistakes that show in the calls."""
+        """Warn of the mistakes that show in the calls, or raise."""
         if any(options.cap for options in command.options):
             self._shortage.check(command)
         if self.backend.sends_functions():
-            _note_changed_variables(command, table)
+            is_at_home = not (
+                self.backend.deployment.holds_nodes or self.backend.distant_place(TaskOptions())
+            )
+            _note_changed_variables(command, table, is_at_home=is_at_home)
 
     def _watch(
         self, request: _Request, code: _Code, command: SubmitRun, table: CallTable
@@ -1055,7 +1063,7 @@ class _Submission:
             objects.delete(("value", attempt))
 
 
-def _note_changed_variables(command: SubmitRun, table: CallTable) -> None:
+def _note_changed_variables(command: SubmitRun, table: CallTable, *, is_at_home: bool) -> None:
     """Have the workers that are sent no module variables compare those that the program has changed."""
     code: list[Any] = []
     for at, *_ in two_of_each(command):
@@ -1064,7 +1072,7 @@ def _note_changed_variables(command: SubmitRun, table: CallTable) -> None:
         if call is not None and not is_covered:
             code += [call.fn, *call.args, *call.kwargs.values()]
     initializer = table.settings.initializer
-    if changed := changed_variables(code, initializer.call if initializer else None):
+    if changed := changed_variables(code, initializer.call if initializer else None, is_at_home=is_at_home):
         table.settings = table.settings._replace(changed_variables=changed)
 
 

@@ -38,6 +38,7 @@ from agentflow.ids import TaskId
 from agentflow.objects.base import Key
 from agentflow.objects.lending import StoredValue
 from agentflow.observe.status.run_facts import Edit, Revision
+from agentflow.serialization.memo_tokens import cleared_here
 
 _log = logging.getLogger("agentflow")
 
@@ -70,7 +71,9 @@ def revise(
         now, earlier = definitions_in(code), run.earlier_definitions
         is_edited = edited_names(run.definitions, now)
         was_revised = earlier or run.revision.held
-        if is_edited or replacer.has_replaced or was_revised:
+        has_other_processes = run.placements or run.backend.sends_functions()
+        has_cleared = has_work and has_other_processes and run.cleared != cleared_here()
+        if is_edited or replacer.has_replaced or was_revised or has_cleared:
             tables, flow = _revised_tables(run, replacer, code, returned())
             attempts, calls, planners = run.backend.read(
                 lambda: read_attempts(run.backend.plane(), run, command, tables)
@@ -124,7 +127,9 @@ def _revised_tables(
 
 def _store(run: RunProgress, tables: dict[Key, CallTable], flow: Workflow) -> None:
     note_retry(run.marks, flow)
+    run.cleared = cleared_here()
     for key, table in tables.items():
+        table.settings = table.settings._replace(cleared=run.cleared)
         run.backend.prepare_calls(table)
         run.backend.calls.objects.put(key, StoredValue(table))
 

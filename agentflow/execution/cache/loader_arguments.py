@@ -108,6 +108,9 @@ class Loaders:
 
     def _block_of(self, write: Write, definition: Definition) -> ast.AST:
         """Return the part of a function that loads: the `if` that tests the set-up, else an `except`, else all of it."""
+        has_test = any(isinstance(value, ast.BoolOp | ast.IfExp) for value in write.values)
+        if has_test and any(write.chain[-1] in names_in(value) for value in write.values):
+            return write.node  # it has its own test, as in `_model = _model or load()`
         around = [node for node in ast.walk(definition) if write.node in ast.walk(node)]
         guards = (
             node for node in around if isinstance(node, ast.If) and names_in(node.test) & {*self._written}

@@ -8,8 +8,11 @@ A module's *set-up* is what the calls' own code assigns or fills there: a flag, 
 memo. It belongs to its process.
 
 - `finding` lists the variables that code uses, and those that it writes.
-- `comparing` fingerprints and pickles a value, in the same way in the program and in a process. `per_process`
-  recognizes what differs at each import, such as a temporary folder.
-- `offering` takes the values at submission, and `following` applies them in a process.
-- `unsent` warns where workers get no values: at a home, on other machines and on an engine.
+- `comparing` fingerprints and pickles a value, in the same way in the program and in a process. `plain_data` takes
+  settings apart, and `remembered` finds those in a memoized function.
+- `import_values` reads in a module's file what each import makes anew, such as a temporary folder, and `program_writes` looks
+  in the program's source for an assignment.
+- `offering` takes the values at submission, and `following` applies them in a process. `set_up_checks` warns
+  of a set-up that differs from the program's.
+- `unsent` refuses or warns where workers get no values: at a home, on other machines and on an engine.
 """

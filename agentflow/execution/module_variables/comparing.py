@@ -23,17 +23,12 @@ from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.patches import original_of
-from agentflow.execution.module_variables.per_process import (
-    chosen_seed,
-    entries_of,
-    is_recent_time,
-    is_setting,
-)
+from agentflow.execution.module_variables.plain_data import entries_of
 from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
 from agentflow.execution.placement.contents import is_sent_by_value
 from agentflow.execution.placement.uncopyable import CopyCheck
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.introspection.global_generators import is_own_generator
+from agentflow.introspection.global_generators import given_seed, is_own_generator
 from agentflow.introspection.lookup import find_named
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT, CONTAINERS, SCALARS, closure_of, wrapped_by
@@ -64,6 +59,8 @@ COMPARED_BYTES: Final = 1 << 25
 
 It is also about 130,000 instances of classes. A larger value has only its `outline`, so most edits inside it are missed.
 """
+
+_MAX_CHARS: Final = 1000
 
 TOO_LARGE: Final = "it is too large"
 
@@ -112,10 +109,13 @@ def _is_stream(value: Any) -> bool:
     return is_file or kind.__module__ == captured_output.__name__
 
 
-def second_look(value: Any, modules: Collection[str], set_up: Collection[str]) -> bytes:
+def second_look(
+    value: Any, modules: Collection[str], set_up: Collection[str], made_anew: Collection[str] = ()
+) -> bytes:
     """Return a slower digest of a small value. It ignores the order of sets, and some attributes.
 
-    Those are the attributes that are `set_up`, and timestamps such as `self.created = time.time()`.
+    Those are the attributes that are `set_up`, and the attributes and keys that are `made_anew` by each import, such as
+    `self.created = time.time()`. If there are any such names, the seeds of generators do not count either.
 
     Examples
     --------
@@ -124,9 +124,9 @@ def second_look(value: Any, modules: Collection[str], set_up: Collection[str]) -
     """
     try:
         with with_class_versions():
-            return _Digest(modules, SMALL_BYTES, set_up, is_canonical=True).of(value).digest
+            return _Digest(modules, SMALL_BYTES, set_up, made_anew, is_canonical=True).of(value).digest
     except Exception:  # as in `fingerprint`
-        return outline(value, set_up)
+        return outline(value, {*set_up, *made_anew})
 
 
 def outline(value: Any, set_up: Collection[str] = (), depth: int = 2) -> bytes:
@@ -140,14 +140,21 @@ def outline(value: Any, set_up: Collection[str] = (), depth: int = 2) -> bytes:
         parts.append(len(value))
     elif is_pandas(value) or kind.__name__ == "ndarray":
         parts.append(value.shape)
-    for name, entry in entries_of(value).items():
-        if type(name) is not str or name in set_up:
+    for name, entry in ({} if issubclass(kind, list | tuple) else entries_of(value)).items():
+        if name.startswith("_") or name in set_up:
             continue
-        if is_setting(entry):
+        if _is_setting(entry):
             parts.append((name, entry))
         elif type(entry) is dict and entry and depth > 1:
             parts.append((name, outline(entry, set_up, depth - 1)))
     return hashlib.sha256(ascii(parts).encode()).digest()
+
+
+def _is_setting(value: Any) -> bool:
+    """Return whether a value is short, and is no time or measurement, which have more digits than people write."""
+    if type(value) is float:
+        return float(f"{value:.6g}") == value
+    return value is None or type(value) is int or (type(value) is str and len(value) <= _MAX_CHARS)
 
 
 class _Digest:
@@ -158,6 +165,7 @@ class _Digest:
         modules: Collection[str],
         limit_bytes: float,
         set_up: Collection[str] = (),
+        made_anew: Collection[str] = (),
         *,
         is_canonical: bool = False,
     ) -> None:
@@ -165,6 +173,7 @@ class _Digest:
         self.code: list[Any] = []
         self._limit_bytes = limit_bytes
         self._set_up = frozenset(set_up)
+        self._made_anew = frozenset(made_anew)
         self._is_canonical = is_canonical
         self._hash = hashlib.sha256()
         self._is_complete = True
@@ -178,7 +187,7 @@ class _Digest:
         else:
             pickler: Any = pickler_with(self._reduce, self, self._add_buffer)
             if self._is_canonical:
-                pickler.persistent_id = _in_order
+                pickler.persistent_id = self._canonical
             pickler.fast = _is_flat(value)
             pickler.dump(value)
         return Fingerprint(self._hash.digest(), "", self._is_complete, self.weight_bytes, tuple(self.code))
@@ -208,30 +217,33 @@ class _Digest:
         self._spend(_OBJECT_BYTES)
         if is_own_generator(obj):
             self._is_complete = False
-            return _described(type(obj).__name__, chosen_seed(obj))
+            return _described(type(obj).__name__, None if self._made_anew else given_seed(obj))
         if reference := self._singletons.reduce(obj):
             self.code += filter(None, [wrapped_by(obj)])
             return reference
         if (
-            self._is_canonical
+            self._set_up
             and is_local(type(obj).__module__)
             and hasattr(obj, "__dict__")
             and not isinstance(obj, _SPECIAL)
         ):
-            times = {name for name, part in vars(obj).items() if type(part) is float and is_recent_time(part)}
-            if ignored := self._set_up | times:
-                others = {name: part for name, part in vars(obj).items() if name not in ignored}
-                return _described(type(obj), others)
+            others = {name: part for name, part in vars(obj).items() if name not in self._set_up}
+            return _described(type(obj), others)
         # A library leaves out of a pickle what its copy does not need.
         check = self._strict_check if is_local(type(obj).__module__) else self._library_check
         if culprit := check.culprit_in_object(obj):
             raise Unpicklable(f"{culprit.rstrip(',')} works only in this process")
         return usual(obj)
 
-
-def _in_order(obj: Any) -> Any:
-    """Implement `persistent_id`, which is the only hook of a pickler that gets sets."""
-    return sorted(obj, key=repr) if type(obj) in (set, frozenset) else None
+    def _canonical(self, obj: Any) -> Any:
+        """Implement `persistent_id`, which is the only hook of a pickler that gets sets and dicts."""
+        if type(obj) in (set, frozenset):
+            return sorted(obj, key=repr)
+        if type(obj) is dict and not self._made_anew.isdisjoint(obj):
+            return [
+                (key, part) for key, part in obj.items() if key not in self._made_anew or entries_of(part)
+            ]
+        return None
 
 
 def _is_flat(value: Any) -> bool:

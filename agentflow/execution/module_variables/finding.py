@@ -28,6 +28,7 @@ from agentflow.introspection.global_names import assigned_attributes, assigned_g
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.parameter_writes import writes_first, writes_to
 from agentflow.introspection.reach import ABSENT, SCALARS, members_along
+from agentflow.serialization.memo_tokens import follow_memo
 
 FILLABLE: Final = (dict, list, set, deque)
 
@@ -203,6 +204,12 @@ class CodeSearch:
         self._variables.update(new)
         self.modules.update(variable.module for variable in new)
         return new
+
+    def follow_memos(self) -> None:
+        """Have the program's `cache_clear()` of the modules' memoized functions reach other processes from now on."""
+        for each in self.code:
+            if type(each) is MEMOIZED and is_imported(str(each.__module__)):
+                follow_memo(each)
 
     def attributes_set_up(self) -> frozenset[str]:
         """Return the attributes that the code sets up or counts in, as in `if self.model is None: self.model = load()`."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
+import os
 import pickle
 import threading
 from collections.abc import Collection, Mapping
@@ -23,12 +24,7 @@ from agentflow.execution.module_variables.finding import (
     import_module,
     is_blank,
 )
-from agentflow.execution.module_variables.per_process import (
-    Settings,
-    belongs_to_process,
-    is_unique_name,
-    settings_in,
-)
+from agentflow.execution.module_variables.set_up_checks import SetUpCheck
 from agentflow.execution.placement.blobs import Blob, read_blob
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT
@@ -66,8 +62,12 @@ class Offer(NamedTuple):
     obstacle: str
     """Why the value cannot be sent, or ""."""
     kept: Kept
-    settings: Settings
-    """Those in the program's value, if the calls set up their own."""
+    check: SetUpCheck | None
+    """What a process that keeps its own value compares that with, once its calls have set it up."""
+    made_anew: frozenset[str]
+    """The parts of it that each import makes for itself, and that the program does not seem to have assigned."""
+    is_unique: bool
+    """Whether that holds for all of it, which is a name such as that of a temporary folder."""
     is_named: bool
     """False if the calls only use its module as a whole, and may never read it."""
     is_of_initializer: bool
@@ -96,6 +96,8 @@ class ModuleValues(NamedTuple):
 
     token: bytes
     contents: Blob
+    state: bytes
+    """Equal for offers that give a process the same values."""
 
     def follow(self) -> Differences:
         """Apply the values in this process, and return what it still lacks. Any thread may call it."""
@@ -106,7 +108,8 @@ class ModuleValues(NamedTuple):
 class Differences:
     """How this process differs from the program after some offers. Threads replace its fields in single assignments."""
 
-    program_pid: int = 0
+    modules: Collection[str] = ()
+    attributes_set_up: Collection[str] = ()
     unsent: list[Unsent] = dataclasses.field(default_factory=list)
     set_up: list[Offer] = dataclasses.field(default_factory=list)
     """The parts of the set-up that the program has made too, and may have edited, until they are compared."""
@@ -122,26 +125,25 @@ class Differences:
             show_in_task(warning_at(fn, text, UNSENT))
 
     def warn_of_edited_set_up(self, fn: Any) -> None:
-        """Warn at a function if its calls have set up other settings than the program has, as after `get().rate = 10`."""
+        """Warn at a function if its calls have set up other values than the program has, as after `get().rate = 10`."""
         offers = self.set_up
-        self.set_up = [offer for offer in offers if is_blank(offer.variable.read())]
-        for offer in offers:
-            if name := self._differing_setting(offer):
-                text = (
-                    f"`{offer.variable}` has another `{name}` in your program than in a process, where the calls set it "
-                    "up for themselves. If you have changed it, do that in af.Cluster(initializer=...), or run the calls "
-                    "on threads"
-                )
+        if not offers:
+            return
+        due = [(offer, offer.check) for offer in offers if offer.check and offer.check.is_due(offer.variable)]
+        self.set_up = [offer for offer in offers if all(offer is not each for each, _ in due)]
+        for offer, check in due:
+            if text := check.warning(offer.variable, is_equal=check.is_chosen and self._is_equal(offer)):
                 show_in_task(warning_at(fn, text, UNSENT))
 
-    def _differing_setting(self, offer: Offer) -> str:
-        for path, own in settings_in(offer.variable.read()).items():
-            offered = offer.settings.get(path, own)
-            # None stands for a part that only one side has loaded so far.
-            is_different = None not in (own, offered) and own != offered
-            if is_different and not belongs_to_process(own, offered, self.program_pid):
-                return path[-1]
-        return ""
+    def _is_equal(self, offer: Offer) -> bool:
+        value = offer.variable.read()
+        if offer.obstacle:
+            return False
+        if fingerprint(value, self.modules).digest == offer.digest:
+            return True
+        return (
+            second_look(value, self.modules, self.attributes_set_up, offer.made_anew) == offer.second_digest
+        )
 
 
 @dataclasses.dataclass
@@ -188,14 +190,18 @@ class _Follower:
             if offer.variable in new:
                 self._states[offer.variable] = _first_state(offer, modules, offers.attributes_set_up)
 
-        differences = Differences(offers.program_pid)
+        differences = Differences(modules, offers.attributes_set_up)
         for offer in present:
             state, is_first = self._states[offer.variable], offer.variable in new
             version = offer.digest, offer.replacements
+            is_checked = offer.check is not None and not offer.is_of_initializer
             if version == state.version:
+                # The fingerprint of a memoized function does not have its values.
+                if is_checked and callable(state.original):
+                    differences.set_up.append(offer)
                 continue
             if _is_kept(offer, state, modules, is_first=is_first):
-                if offer.settings and not offer.is_of_initializer:
+                if is_checked:
                     differences.set_up.append(offer)
                 continue
             value, obstacle = _value_of(offer, state, modules)
@@ -203,10 +209,10 @@ class _Follower:
                 # If code in this process writes the variable, the difference says nothing about the program.
                 if offer.kept is Kept.NEVER and offer.is_named:
                     differences.unsent.append(Unsent(offer.variable, obstacle))
+                elif is_checked:
+                    differences.set_up.append(offer)
                 continue
-            if not (
-                is_first and _differs_by_import(offer.variable, state.original, value, offers.program_pid)
-            ):
+            if not (is_first and offer.is_unique and _is_alike(state.original, value, offers.program_pid)):
                 offer.variable.write(value)
             state.version = version
             state.initial = _initial(offer)
@@ -236,7 +242,10 @@ def _first_state(offer: Offer, modules: Collection[str], attributes_set_up: Coll
     value = offer.variable.read()
     digest = fingerprint(value, modules).digest
     may_be_equal = digest != offer.digest and offer.second_digest
-    is_equal = may_be_equal and second_look(value, modules, attributes_set_up) == offer.second_digest
+    is_equal = (
+        may_be_equal
+        and second_look(value, modules, attributes_set_up, offer.made_anew) == offer.second_digest
+    )
     return _State(value, digest, (offer.digest if is_equal else digest, 0), _initial(offer), digest)
 
 
@@ -256,12 +265,13 @@ def _is_kept(offer: Offer, state: _State, modules: Collection[str], *, is_first:
     return offer.kept is Kept.ALWAYS or (offer.kept is Kept.IF_BLANK and is_blank(state.initial))
 
 
-def _differs_by_import(variable: ModuleVariable, own: Any, offered: Any, program_pid: int) -> bool:
-    """Return whether each import makes a value for its process, so that the program has probably not assigned its own."""
-    if belongs_to_process(own, offered, program_pid):
-        return True
-    is_global = len(variable.path) == 1
-    return is_global and is_unique_name(own, offered, variable.owner.__file__, variable.name)
+def _is_alike(own: Any, offered: Any, program_pid: int) -> bool:
+    """Return whether one statement can have made both of two names. If not, the program has assigned its own."""
+    if type(own) is not type(offered):
+        return False
+    if type(own) is bytes:
+        return len(own) == len(offered)
+    return len(str(own)) == len(str(offered).replace(str(program_pid), str(os.getpid())))
 
 
 def _value_of(offer: Offer, state: _State, modules: Collection[str]) -> tuple[Any, str]:

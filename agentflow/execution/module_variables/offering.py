@@ -13,9 +13,10 @@ import threading
 import time
 import weakref
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from types import FunctionType
+from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.module_variables.comparing import (
     COMPARED_BYTES,
     SMALL_BYTES,
@@ -37,8 +38,12 @@ from agentflow.execution.module_variables.finding import (
     variables_written,
 )
 from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers, Versions
-from agentflow.execution.module_variables.per_process import Settings, settings_in
+from agentflow.execution.module_variables.import_values import Varying, varying_in
+from agentflow.execution.module_variables.plain_data import is_record
+from agentflow.execution.module_variables.program_writes import is_written_by_program, program_mentions
+from agentflow.execution.module_variables.set_up_checks import SetUpCheck, check_of
 from agentflow.execution.placement.blobs import Blobs
+from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT, SCALARS
@@ -75,6 +80,10 @@ class _Known:
     obstacle: str = ""
     second_digests: dict[frozenset[str], bytes] = dataclasses.field(default_factory=dict)
     """Its `second_look`, by the attributes that the calls set up."""
+    checks: dict[frozenset[FunctionType], SetUpCheck | None] = dataclasses.field(default_factory=dict)
+    """Its `check_of`, by the functions that set it up."""
+    varying: Varying | None = None
+    """Its `_varying_of`."""
     latest_run: weakref.ref[Offered] | None = None
 
 
@@ -128,6 +137,7 @@ class ModuleOffers:
             ]:
                 if variable.read() is ABSENT:
                     known[variable] = self._examine(variable, search, is_single=is_single)
+            search.follow_memos()
             if not known:
                 return None
             return self._offer(known, search, CodeSearch([initializer]))
@@ -161,6 +171,8 @@ class ModuleOffers:
                 new.equal_comparisons = old.equal_comparisons + 1
                 new.has_changed = old.has_changed
                 new.pickled, new.files, new.second_digests = old.pickled, old.files, old.second_digests
+                new.varying = old.varying
+                new.checks = old.checks if found.is_complete else {}
             else:
                 new.has_changed = True
                 # Only now is it known that a process lacks the value, which is then worth any time.
@@ -189,6 +201,8 @@ class ModuleOffers:
 
         offers = []
         for variable, record in known.items():
+            if record.varying is None:
+                record.varying = _varying_of(variable, record)
             offer = Offer(
                 variable=variable,
                 digest=record.fingerprint.digest,
@@ -197,7 +211,9 @@ class ModuleOffers:
                 pickled=record.pickled,
                 obstacle="" if record.pickled else record.obstacle,
                 kept=kept.get(variable, Kept.NEVER),
-                settings=_settings_of(variable, search.written.get(variable)),
+                check=_check_of(variable, record, search),
+                made_anew=record.varying.names,
+                is_unique=record.varying.is_unique,
                 is_named=search.names(variable),
                 is_of_initializer=variable in of_initializer,
             )
@@ -221,7 +237,9 @@ class ModuleOffers:
         if self._latest is None or self._latest[0] != offers:
             blob = self._blobs.add(memoryview(pickle.dumps(offers)))
             contents, files = (blob, []) if isinstance(blob, bytes) else (blob.path, [blob])
-            self._latest = offers, Offered(ModuleValues(os.urandom(12), contents), files)
+            taken = [each for each in offers.offers if each.kept is not Kept.ALWAYS]
+            state = digest_of(sorted((each.variable, each.digest, each.replacements) for each in taken))
+            self._latest = offers, Offered(ModuleValues(os.urandom(12), contents, state), files)
         return self._latest[1]
 
     def close(self) -> None:
@@ -251,11 +269,31 @@ def _when_kept(variable: ModuleVariable, written: Written, known: Mapping[Module
     return Kept.NEVER if kind in (int, float, str) else Kept.IF_BLANK
 
 
-def _settings_of(variable: ModuleVariable, written: Written | None) -> Settings:
-    """Return the settings in a model or a singleton. The entries of a memo may differ from one call to the next."""
+def _check_of(variable: ModuleVariable, known: _Known, search: CodeSearch) -> SetUpCheck | None:
+    if type(variable.read()) in (
+        MEMOIZED,
+        OncePerProcess,
+    ):  # its fingerprint does not show a change of its values
+        return check_of(variable, search, can_be_sent=False)
+    if (written := search.written.get(variable)) is None:
+        return None
+    if (writers := frozenset(written.writers)) not in known.checks:
+        known.checks[writers] = check_of(variable, search, can_be_sent=known.pickled is not None)
+    return known.checks[writers]
+
+
+def _varying_of(variable: ModuleVariable, known: _Known) -> Varying:
+    """Return what a process keeps of a value because each import makes its own; nothing if the program has assigned it."""
     value = variable.read()
-    is_table_of_singletons = type(value) is dict and isinstance(next(iter(value), None), type)
-    return settings_in(value) if written and (written.assigners or is_table_of_singletons) else {}
+    is_code = type(value) in (FunctionType, MEMOIZED, OncePerProcess, ModuleType) or isinstance(value, type)
+    if is_code or known.has_changed or value is ABSENT or not (varying := varying_in([variable])).names:
+        return Varying()
+    mentions = program_mentions(variable.module)
+    if is_written_by_program(variable, mentions):
+        return Varying()
+    names = frozenset(name for name in varying.names if not mentions.writes(name))
+    has_named_parts = isinstance(value, dict) or is_record(value)
+    return Varying(varying.is_unique and variable.name in names and not has_named_parts, names)
 
 
 def _second_digest(
@@ -265,7 +303,8 @@ def _second_digest(
     if known.fingerprint.weight_bytes > SMALL_BYTES or type(value) in SCALARS or value is ABSENT:
         return b""
     if attributes not in known.second_digests:
-        known.second_digests[attributes] = second_look(value, modules, attributes)
+        made_anew = known.varying.names if known.varying else ()
+        known.second_digests[attributes] = second_look(value, modules, attributes, made_anew)
     return known.second_digests[attributes]
 
 

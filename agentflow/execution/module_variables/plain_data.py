@@ -115,7 +115,8 @@ def _digest_of(value: Any, max_items: int) -> bytes:
         data = ascii(value).encode()
     elif issubclass(kind, list | tuple | set | frozenset | dict) and len(value) <= max_items:
         items = [*value, *value.values()] if issubclass(kind, dict) else list(value)
-        digests = [_digest_of(item, 0) for item in items]
+        is_flat = SCALARS.issuperset(map(type, items))
+        digests = [marshal.dumps(item, 2) if is_flat else _digest_of(item, 0) for item in items]
         if not all(digests):
             return NOT_PLAIN
         data = kind.__name__.encode() + b"".join(

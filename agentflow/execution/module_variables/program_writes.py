@@ -34,8 +34,7 @@ _modules: Final = OwnModules()
 def program_mentions(module: str) -> Mentions:
     """Return what the script, the cells and the user's other modules write and call, as far as they may mean a module."""
     name, main = module.rpartition(".")[2], vars(sys.modules["__main__"])
-    files = {file for other, file in _modules.files().copy().items() if other != module}
-    files = {file for file in files if _has_word(file, stamp_of_source(file), name)}
+    files = _other_files_naming(module)
     if isinstance(script := module_attribute(sys.modules["__main__"], "__file__"), str) and is_users(script):
         files.add(script)
     in_files = Mentions.union([Mentions(), *(mentions_in(tree_of(file)) for file in files)])
@@ -61,6 +60,18 @@ def is_written_by_program(
     called = {chain[-1] for chain in mentions.called}
     functions = [fn for fn in members_of(variable.owner) if fn.__name__ in called and fn not in harmless]
     return any(variable in variables_written([fn]) and not _only_resets(fn, variable) for fn in functions)
+
+
+def is_written_in_modules(variable: ModuleVariable) -> bool:
+    """Return whether a function of its module or any of the user's other modules writes a variable, as an import may."""
+    in_others = (mentions_in(tree_of(file)) for file in _other_files_naming(variable.module))
+    is_in_own = variable in variables_written(members_of(variable.owner))
+    return is_in_own or any(mentions.writes(variable.name) for mentions in in_others)
+
+
+def _other_files_naming(module: str) -> set[str]:
+    files = {file for other, file in _modules.files().copy().items() if other != module}
+    return {file for file in files if _has_word(file, stamp_of_source(file), module.rpartition(".")[2])}
 
 
 def _only_resets(fn: FunctionType, variable: ModuleVariable) -> bool:

@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import functools
 import gc
 import hashlib
+import sys
+import weakref
 from typing import Any, Final, NamedTuple
 
 from agentflow.execution.module_variables.plain_data import PlainParts, is_record, plain_parts
+from agentflow.execution.submission.definitions import links_to_data
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import reach
 
 MAX_VALUES: Final = 16
 """A helper with more values is a memo of results, and has no settings."""
@@ -39,7 +45,6 @@ def remembered_by(memoized: Any) -> list[Remembered]:
 
     Examples
     --------
-    >>> import functools
     >>> for maxsize in (None, 2):
     ...     double = functools.lru_cache(maxsize)(lambda n: 2 * n)
     ...     _ = double(1), double(2)
@@ -58,6 +63,23 @@ def remembered_by(memoized: Any) -> list[Remembered]:
         return [Remembered.of(key, value) for key, value in tables[-1].copy().items()]
     keys, rest = set(map(id, tables[-1].copy())), iter(held)
     return [Remembered.of(key, next(rest, None)) for key in rest if id(key) in keys]
+
+
+def memos_named(module_name: str, name: str) -> list[Any]:
+    """Find the `functools.cache` functions with a qualified name in an imported module. Closures have the same name."""
+    if (module := sys.modules.get(module_name)) is None or module_name == "__main__":
+        return []
+    found = _search(weakref.ref(module), len(vars(module)), name)  # it grows while it is imported
+    return [helper for ref in found if (helper := ref()) is not None]
+
+
+@functools.lru_cache(256)
+def _search(module: weakref.ref[Any], _size: int, name: str) -> list[weakref.ref[Any]]:
+    return [
+        weakref.ref(value)
+        for value in reach(list(vars(module()).values()), links_to_data)
+        if type(value) is MEMOIZED and getattr(value, "__qualname__", "") == name
+    ]
 
 
 def _digest_of_key(key: Any) -> bytes:

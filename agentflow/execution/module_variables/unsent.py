@@ -1,69 +1,151 @@
-"""Warns of the program's changes to module variables where the workers get no values.
+"""Reports the program's changes to module variables where the workers get no values.
 
 That is so at a home, on other machines and on an engine. Such a worker may serve several runs at once with one copy of a
-module, and on another machine its own paths and keys are usually the right ones. So only a variable that the module's file
-sets to a literal, or does not set, is compared: the program finds those that it has otherwise, and a worker checks its own.
+module. The program lists the variables that it may have changed: those whose `value_in_file` is another, and those that its
+source writes. A worker compares them with its own, since an import may have made the same change there.
+
+At a home, calls that would read other plain data are refused. On another machine its own paths and keys are often the right
+ones, so there is a warning.
 
 Stored runs refer to `ChangedVariable` by name.
 """
 
 from __future__ import annotations
 
-import ast
 import functools
-import os
 import sys
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from agentflow.errors import InvalidConfig
+from agentflow.execution.cache.entry_files import digest_of
+from agentflow.execution.cache.fingerprints.code_origin import unloaded_edit
 from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
 from agentflow.execution.cache.unstored import warning_at
 from agentflow.execution.module_variables.finding import (
+    FILLABLE,
     CodeSearch,
     ModuleVariable,
     import_module,
+    is_blank,
+    setters_of,
     variables_reached,
 )
+from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
+from agentflow.execution.module_variables.plain_data import NOT_PLAIN, entries_of, plain_parts, without
+from agentflow.execution.module_variables.program_writes import (
+    is_written_by_program,
+    is_written_in_modules,
+    program_mentions,
+)
 from agentflow.introspection.reach import ABSENT, items_of
+from agentflow.introspection.statements import Mentions
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
 
-_DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+_MAX_ITEMS: Final = 100_000
+
+_REMEDY: Final = "Pass the value as an argument, or set it in an initializer="
 
 
 class ChangedVariable(NamedTuple):
-    """A variable whose value in the program is not the literal in its file, and the `digest_of_copy` of that value."""
+    """A variable that the program may have changed, and the digest of its value.
+
+    If it `is_required`, that is the digest of its plain data without the `ignored` parts, and a worker must have the same.
+    """
 
     variable: ModuleVariable
     digest: bytes
+    is_required: bool = False
+    ignored: frozenset[str] = frozenset()
+
+    def differs_here(self) -> bool:
+        """Return whether this process has another value."""
+        value = self.variable.read()
+        return self.digest != (_plain_digest(value, self.ignored) if self.is_required else _digest(value))
 
 
-def changed_variables(code: Iterable[Any], initializer: Any) -> tuple[ChangedVariable, ...]:
-    """Return the changed variables that some code reads, unless it or the initializer may set them in a worker."""
+def changed_variables(
+    code: Iterable[Any], initializer: Any, *, is_at_home: bool = False
+) -> tuple[ChangedVariable, ...]:
+    """Return the variables that some code reads and the program may have changed, unless the initializer uses them.
+
+    Raises
+    ------
+    InvalidConfig
+        If the workers of a home are sure to have other plain data.
+    """
     search = CodeSearch(code)
-    used = [variable for variable in search.new_variables() if variable not in search.written]
+    used = search.new_variables()
+    search.follow_memos()
     of_initializer = variables_reached([initializer]) if used else set()
+    mentions = functools.cache(program_mentions)
     changed = []
     for variable in used:
-        in_file = _digest_in_file(variable)
-        if in_file is not None and variable not in of_initializer and not _is_registry(variable.read()):
-            digest = _digest(variable.read())
-            if digest != in_file:
-                changed.append(ChangedVariable(variable, digest))
+        value = variable.read()
+        if variable in of_initializer or type(value) is ModuleType or _is_registry(value):
+            continue
+        in_file = value_in_file(variable)
+        if in_file is not UNKNOWN and _digest(in_file) == _digest(value):
+            continue
+        differs = in_file is not UNKNOWN and variable not in search.written
+        if is_at_home and (required := _as_required(variable, search, mentions, differs=differs)):
+            changed.append(required)
+        elif differs:
+            changed.append(ChangedVariable(variable, _digest(value)))
     return tuple(changed)
 
 
-def warn_of_changed(changed: Sequence[ChangedVariable], fn: Any) -> None:
-    """Warn at a function of the variables that this worker has otherwise. An import may have made the same change here."""
-    for variable, digest in changed:
-        if import_module(variable.module) and _digest(variable.read()) != digest:
-            text = (
-                f"your program has changed `{variable}`, but the workers of a home, of other machines and of an engine "
-                "import its module from the file, so the calls do not see that. Pass the value as an argument, or set it "
-                "in an initializer="
-            )
-            show_in_task(warning_at(fn, text, UNSENT))
+def _as_required(
+    variable: ModuleVariable, search: CodeSearch, mentions_of: Callable[[str], Mentions], *, differs: bool
+) -> ChangedVariable | None:
+    """Describe a variable if it has plain data that the program may have assigned. It `differs` from its `value_in_file`."""
+    value = variable.read()
+    # The workers get a file as it is, so an edit that the program has not reloaded is meant for them.
+    if type(value) is FunctionType or unloaded_edit(vars(sys.modules[variable.module])):
+        return None
+    mentions = mentions_of(variable.module)
+    if (written := search.written.get(variable)) is not None:
+        loaders = [fn for fn in written.writers if fn not in setters_of(variable, written)]  # a trial call runs those
+        is_assigned = not is_blank(value) and is_written_by_program(variable, mentions, harmless=loaders)
+    else:
+        # A trial call may have filled a container in a way that the source does not show.
+        is_replaced = differs and not isinstance(value, FILLABLE)
+        is_reset = value is None and any(chain[-1] == variable.name for chain in mentions.reset)
+        is_assigned = is_replaced or is_reset or is_written_by_program(variable, mentions)
+    if not is_assigned:
+        return None
+    ignored = search.attributes_set_up()
+    if entries_of(value):
+        ignored |= {name for name in varying_in([variable]).names if not mentions.writes(name)}
+    if not (digest := _plain_digest(value, ignored)):
+        return None
+    if differs and mentions.writes(variable.name) and not is_written_in_modules(variable):
+        raise _refusal(variable, "nothing was submitted")
+    return ChangedVariable(variable, digest, is_required=True, ignored=ignored)
+
+
+def check_changed(changed: Sequence[ChangedVariable], fn: Any) -> None:
+    """Raise or warn at a function if this worker has some variables otherwise."""
+    for each in changed:
+        if not (import_module(each.variable.module) and each.differs_here()):
+            continue
+        if each.is_required:
+            raise _refusal(each.variable, "the function was not called")
+        text = (
+            f"your program has changed `{each.variable}`, but the workers of a home, of other machines and of an engine "
+            f"import its module from the file, so the calls do not see that. {_REMEDY}"
+        )
+        show_in_task(warning_at(fn, text, UNSENT))
+
+
+def _refusal(variable: ModuleVariable, consequence: str) -> InvalidConfig:
+    return InvalidConfig(
+        f"`{variable}` has another value in your program than in its module's file, from which the workers of a home "
+        f"import it, so {consequence}. {_REMEDY}. If you have edited the file, reload the module",
+        field="home",
+    )
 
 
 def _is_registry(value: Any) -> bool:
@@ -75,52 +157,9 @@ def _digest(value: Any) -> bytes:
     return b"" if value is ABSENT else digest_of_copy(value).digest
 
 
-def _digest_in_file(variable: ModuleVariable) -> bytes | None:
-    """Return the digest of the literal to which a variable's file sets it, or None if the file may set it otherwise."""
-    file = vars(sys.modules[variable.module])["__file__"]
-    try:
-        literals = _literals_in(file, os.stat(file).st_mtime_ns)
-    except (OSError, SyntaxError):  # the file was removed or is being edited, so nothing is known
-        return None
-    is_unset = len(variable.path) == 1 and ("*",) not in literals
-    return literals.get(variable.path, _digest(ABSENT) if is_unset else None)
-
-
-@functools.lru_cache(256)
-def _literals_in(file: str, _modified_ns: int) -> dict[tuple[str, ...], bytes | None]:
-    """Return the paths of all that a file binds, each with a digest if it is bound once, and to a literal."""
-    with open(file, "rb") as opened:
-        return dict(_bindings(ast.parse(opened.read()).body, ()))
-
-
-def _bindings(body: list[ast.stmt], owner: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], bytes | None]]:
-    counts = Counter(name for statement in body for name in _names_bound(statement))
-    yield from (((*owner, name), None) for name in counts)
-    for statement in body:
-        match statement:
-            case ast.ClassDef(name=name, body=inside):
-                yield from _bindings(inside, (*owner, name))
-            case (
-                ast.Assign(targets=[ast.Name(id=name)], value=value)
-                | ast.AnnAssign(target=ast.Name(id=name), value=ast.expr() as value)
-            ) if counts[name] == 1:
-                yield (*owner, name), _digest_of_literal(value)
-
-
-def _names_bound(node: ast.AST) -> Iterator[str]:
-    if isinstance(node, _DEFINITIONS):
-        yield node.name
-    elif isinstance(node, ast.alias):
-        yield node.asname or node.name.partition(".")[0]
-    elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
-        yield node.id
-    else:
-        for child in ast.iter_child_nodes(node):
-            yield from _names_bound(child)
-
-
-def _digest_of_literal(node: ast.expr) -> bytes | None:
-    try:
-        return _digest(ast.literal_eval(node))
-    except (ValueError, TypeError):  # it is computed
-        return None
+def _plain_digest(value: Any, ignored: Collection[str]) -> bytes:
+    """Return the digest of the plain data in a value, or empty bytes if it has none."""
+    parts = [
+        pair for pair in without(plain_parts(value, _MAX_ITEMS), ignored).items() if pair[1] != NOT_PLAIN
+    ]
+    return digest_of(sorted(parts)) if parts else b""

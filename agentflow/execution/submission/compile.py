@@ -277,6 +277,7 @@ class CallTable:
             or has_levels
             or settings.interpreter
             or settings.changed_variables
+            or settings.cleared
             or lookups
         ):
             return _read_table, (*parts, *rest)

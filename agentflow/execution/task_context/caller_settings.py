@@ -31,6 +31,7 @@ from agentflow.execution.task_context.pandas_options import pandas_options
 from agentflow.execution.task_context.task_seeds import TaskSeeds
 from agentflow.executors.interpreter_settings import OVERRIDES, InterpreterSettings
 from agentflow.ids import AttemptId
+from agentflow.serialization.memo_tokens import Cleared
 from agentflow.serialization.pickling import is_picklable
 from agentflow.task_output.log_levels import LogLevels
 from agentflow.task_output.log_records import process_id
@@ -96,6 +97,8 @@ class CallerSettings(NamedTuple):
         The variables of the user's modules that a worker compares with its own, if it is not sent their values.
     shared_draws : SharedDraws or None
         The random generators of which several calls have copies.
+    cleared : tuple of Cleared
+        The memoized functions that the program had cleared, which a worker's process then clears too.
 
     Examples
     --------
@@ -118,6 +121,7 @@ class CallerSettings(NamedTuple):
     interpreter: InterpreterSettings | None = None
     changed_variables: tuple[ChangedVariable, ...] = ()
     shared_draws: SharedDraws | None = None
+    cleared: tuple[Cleared, ...] = ()
 
     @classmethod
     def capture(cls) -> CallerSettings:
@@ -195,7 +199,7 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
-        later += [None, self.interpreter, self.changed_variables, self.shared_draws]
+        later += [None, self.interpreter, self.changed_variables, self.shared_draws, self.cleared]
         # Earlier releases do not accept the later fields.
         while later and (not later[-1] or later[-1] == LogLevels()):
             later.pop()

@@ -38,6 +38,7 @@ from agentflow.executors.variables import Changes, apply_changes, changes_betwee
 from agentflow.introspection.cells import program_path
 from agentflow.objects.copying import register_shared
 from agentflow.serialization.exceptions import pack_exception, unpack_exception
+from agentflow.serialization.memo_tokens import note_cleared
 from agentflow.serialization.pickling import is_found_by_name
 from agentflow.task_output import captured_output
 
@@ -202,9 +203,10 @@ class OncePerProcess(Generic[P, T]):
         return made
 
     def release(self) -> None:
-        """Clear this process's cache, so that the next call computes the value again.
+        """Clear the cache, so that the next call computes the value again.
 
-        Running tasks keep their references.
+        Other processes clear theirs when they begin a run that is submitted or retried afterwards. Running tasks keep their
+        references.
 
         Examples
         --------
@@ -217,8 +219,8 @@ class OncePerProcess(Generic[P, T]):
         False
         """
         self._renew()
-        with _lock:
-            _versions.pop(self._name, None)
+        drop_values(self._name)
+        note_cleared(self._name, is_loader=True)
 
     def _version(self) -> _Version:
         """Return the current version. Tasks look for a change once in each run, and other callers each time."""
@@ -399,6 +401,12 @@ def version_here(name: Name, mark: bytes) -> _Version | None:
     """Return a version of a function, if this process has its values."""
     found = _versions.get(name)
     return found if found is not None and found.mark == mark else None
+
+
+def drop_values(name: Name) -> None:
+    """Free this process's values of a function."""
+    with _lock:
+        _versions.pop(name, None)
 
 
 def count_loads(name: Name) -> tuple[object, int]:

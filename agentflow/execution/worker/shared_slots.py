@@ -21,6 +21,7 @@ import msgspec
 
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
+from agentflow.execution.worker.attempt import Attempt
 from agentflow.execution.worker.completions import BatchLost, OrderReturned
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
@@ -42,6 +43,8 @@ class _LoopId(msgspec.Struct, frozen=True):
     slot: int
     environment: object
     """That of a `ProcessRunner`, or None. A process that was started before a module was reloaded would run the old code."""
+    module_values: tuple[bytes, ...] = ()
+    """The `ModuleValues.state` of the calls. A process has one copy of each module."""
 
 
 class _Slot:
@@ -116,7 +119,8 @@ class SharedSlots:
             return
         slot_number = self._orders[key].slot
         environment = runner.environment() if isinstance(runner, ProcessRunner) else None
-        loop_id = _LoopId(slot_number, environment)
+        offered = call.context.module_values if type(call) is Attempt else ()
+        loop_id = _LoopId(slot_number, environment, tuple(values.state for values in offered))
         with self._lock:
             is_new = loop_id not in self._open
             if is_new:

@@ -234,6 +234,8 @@ def test_a_worker_process_that_gets_a_new_environment_loads_again_or_stores_noth
         for task in (hub.by_memo, names["task"]):
             assert "AF_MODEL" in answers(cluster, task)[2][0]
             assert answers(cluster, task)[:2] == ({"small"}, 0)
+        hub.Hub.get.cache_clear()
+        assert [answers(cluster, hub.by_memo) for _ in range(2)] == [({"large"}, 0, []), ({"large"}, 2, [])]
     del sys.modules["af_hub"]
 
 

@@ -5,6 +5,7 @@ from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
 import pytest
+from own_modules import RELOADED, check_reloading
 from polling import SOON
 
 import agentflow as af
@@ -283,6 +284,11 @@ UNTOUCHED = {
     "a TemporaryDirectory": "import tempfile, types\nthing = tempfile.TemporaryDirectory()\n"
     "holder = types.SimpleNamespace(close=thing.cleanup)",
     "a process id in a dict": "import os\nthing = {'rate': 2, 'scratch': f'work-{os.getpid()}.txt'}",
+    "through another variable": "import os, tempfile\nholder = tempfile.TemporaryDirectory()\nholder.close = holder.cleanup\n"
+    "def path(name): return os.path.join(holder.name, name)\nif holder: thing = path('a')",
+    "under another name": "from uuid import uuid4 as new_id\nthing = new_id()",
+    "a field of a dataclass": "import dataclasses, uuid\n@dataclasses.dataclass\nclass A:\n"
+    " id: object = dataclasses.field(default_factory=uuid.uuid4)\nthing = A()",
     "a large array": "import numpy\nthing = numpy.arange(100_000)",
 }
 
@@ -302,6 +308,63 @@ def test_a_name_that_the_program_has_chosen_replaces_a_random_one(project, clust
     project.write(config=source + "def use(_): return PREFIX, COMMIT")
     project.run("config.PREFIX, config.COMMIT = 'test', '8bc08191'")
     assert project.map(cluster, "config.use", [0]) == ([("test", "8bc08191")], [])
+
+
+ASSIGNED = {
+    "a UUID": ("thing = '9b1deb4d-3b7d-4bad-9bdd-2b0d7b3dcb6d'", "config.thing = str(uuid.uuid4())"),
+    "a UUID for a new one": ("import uuid\nthing = uuid.uuid4()", "config.thing = uuid.uuid4()"),
+    "a time": ("import time\nthing = time.time()", "config.thing = time.time()"),
+    "a time in an object": (
+        "import types, time\nthing = types.SimpleNamespace(since=time.time() // 1000 * 1000)",
+        "settings = config.thing; config.thing.since = time.time()",
+    ),
+    "a temporary folder": (
+        "import tempfile\nthing = tempfile.gettempdir() + '/tmp12345678'",
+        "holder = tempfile.TemporaryDirectory(); config.thing = holder.name; holder.cleanup()",
+    ),
+    "a setting beside a process id": (
+        "import os\nthing = {'mode': 'test', 'pid': os.getpid()}",
+        "(lambda settings: settings.update({'MODE'.lower(): 'prod'}))(config.thing)",
+    ),
+    "a seed from the clock": (
+        "import numpy\nthing = numpy.random.default_rng()\ndef show(): return thing.bit_generator.seed_seq.entropy",
+        "config.thing = config.numpy.random.default_rng(int(time.time()))",
+    ),
+}
+
+
+@pytest.mark.parametrize(("source", "statement"), ASSIGNED.values(), ids=ASSIGNED)
+def test_no_value_is_kept_back_for_how_it_looks(project, cluster, source, statement):
+    project.write(config=f"def show(): return thing\n{source}\ndef use(_): return show()")
+    project.run(f"import tempfile, time, uuid\n{statement}")
+    assert project.map(cluster, "config.use", [0]) == ([project.get("config.use(0)")], [])
+
+
+def test_a_name_from_another_modules_process_id_belongs_to_its_process(project, cluster):
+    source = "import os\nfrom config import PID\nNAME = f'out-{PID}'\ndef use(_): return NAME == f'out-{os.getpid()}'"
+    project.write(config="import os\nPID = os.getpid()", helpers=source)
+    assert project.map(cluster, "helpers.use", [0]) == ([True], [])
+
+
+@pytest.mark.parametrize("kind", RELOADED)
+def test_a_memo_that_the_program_has_cleared_is_loaded_again(project, cluster, kind, tmp_path):
+    check_reloading(project, cluster, kind, tmp_path / "weight")
+
+
+@pytest.mark.slow
+@pytest.mark.smoke
+def test_overlapping_runs_of_a_coroutine_each_have_the_values_of_their_submission(project):
+    project.write(
+        config="import asyncio\nMODEL = ''\nasync def ask(_):\n await asyncio.sleep(0.2)\n return MODEL"
+    )
+    with af.Cluster(masters=1, executor="processes", max_workers=2) as cluster:
+        runs = {}
+        for model in ("small", "large"):
+            project.run(f"config.MODEL = {model!r}")
+            runs[model] = cluster.map(project.get("config.ask"), range(10), max_running=50)
+        assert {model: set(run.result(timeout=SOON)) for model, run in runs.items()} == {
+            each: {each} for each in runs
+        }
 
 
 def test_a_generator_that_the_program_has_seeded_arrives(project, cluster):
@@ -355,6 +418,54 @@ def test_an_edit_of_what_the_calls_set_up_for_themselves_is_warned_of(project, c
     project.run("config.get().rate = 10")
     _, [warning] = project.map(cluster, "config.use")
     assert "has another `rate` in your program" in warning
+
+
+LAZY = "import sqlite3\n{0} = None\ndef connect(path=''):\n global {0}\n {0} = sqlite3.connect(path)\n"
+DIFFERING = {
+    "a list": (
+        "WORDS = None\ndef use(_):\n global WORDS\n if WORDS is None: WORDS = ['the']",
+        "config.WORDS = ['der']",
+    ),
+    "a private number": (
+        "_n = None\ndef use(_):\n global _n\n if _n is None: _n = 0.1",
+        "config._n = 0.1234567",
+    ),
+    "by a computed name": (
+        "_s = None\ndef use(_):\n global _s\n if _s is None: _s = {'a': 1}",
+        "vars(config).update({'_S'.lower(): {'b': 1}})",
+    ),
+    "an entry of a memo": ("_s = {}\ndef use(_): return _s.setdefault('rate', 2)", "config._s['rate'] = 3"),
+    "a table": (
+        "import numpy\n_a = None\ndef use(_):\n global _a\n if _a is None: _a = numpy.zeros(3)",
+        "config._a = config.numpy.ones(3)",
+    ),
+    "a connection": (LAZY.format("_db") + "def use(_): _db or connect()", "config.connect(':memory:')"),
+    "an assigned connection": (
+        LAZY.format("_db") + "def use(_): _db or connect()",
+        "config._db = config.sqlite3.connect('')",
+    ),
+    "a memoized object": (
+        "import functools\n@functools.cache\ndef get(): return {'rate': 2}\ndef use(_): return get()['rate']",
+        "config.get()['rate'] = 3",
+    ),
+    "a loader's object": (
+        "import agentflow\n@agentflow.once_per_process\ndef get(): return {'rate': 2}\ndef use(_): return get()['rate']",
+        "config.get()['rate'] = 3",
+    ),
+}
+
+
+@pytest.mark.parametrize(("source", "statement"), DIFFERING.values(), ids=DIFFERING)
+def test_a_set_up_that_differs_from_the_programs_gets_one_warning_and_a_trial_call_none(
+    project, cluster, source, statement
+):
+    project.write(config=source).run("config.use(0)")
+    assert project.map(cluster, "config.use")[1] == []
+    project.run(f"old = getattr(config, '_db', None)\n{statement}")
+    _, [warning] = project.map(cluster, "config.use", range(50))
+    assert "in your program than in a process" in warning
+    assert project.map(cluster, "config.use")[1] == []
+    project.run("old and (old.close(), config._db.close())")
 
 
 def test_a_setting_that_is_deleted_again_gives_way_to_its_default(project, cluster):

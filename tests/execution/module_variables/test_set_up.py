@@ -225,6 +225,7 @@ def test_what_the_arguments_of_the_first_call_have_set_up_does_not_reach_a_new_p
 WITHOUT_ARGUMENTS = {
     "the task itself": "def use(size):\n global _it\n if not size: return 0\n if _it is None: _it = [load('small')]\n"
     " return _it[0] * len(size)",
+    "or": "def use(size):\n global _it\n _it = _it or [load('small')]\n return _it[0] * len(size)",
     "a default": "def get(size='small'):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
     "def use(size): return get()[0] * len(size)",
     "a global": "SIZE = 'small'\ndef get(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"

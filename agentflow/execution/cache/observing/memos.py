@@ -11,9 +11,7 @@ at every submission since. A helper that reads nothing but its arguments needs n
 from __future__ import annotations
 
 import dataclasses
-import functools
 import re
-import sys
 import threading
 import weakref
 from collections.abc import Callable, Collection, Iterable
@@ -28,8 +26,7 @@ from agentflow.execution.cache.observing.memo_files import forget_outdated, outd
 from agentflow.execution.cache.observing.memo_settings import Digests, MemoSettings, settings_of
 from agentflow.execution.cache.part_names import code_part, settings_part
 from agentflow.execution.cache.reasons import CHANGED
-from agentflow.execution.module_variables.remembered import Remembered, remembered_by
-from agentflow.execution.submission.definitions import links_to_data
+from agentflow.execution.module_variables.remembered import Remembered, memos_named, remembered_by
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
@@ -477,13 +474,7 @@ def _remedy(memo: Memo) -> str:
 
 
 def _clearing(memo: Memo) -> str:
-    if memo.helper is not None:
-        return f"call {memo.display_name}.{'release' if memo.loader else 'cache_clear'}() first"
-    restart = "restart the workers' processes"
-    is_sent_by_value = not memo.loader and kept_cache(f"{memo.module}.{memo.name}") is not None
-    if is_sent_by_value:
-        return f"call {memo.display_name}.cache_clear() first, or at a home or on an engine {restart}"
-    return restart  # the program cannot clear what another process has imported
+    return f"call {memo.display_name}.{'release' if memo.loader else 'cache_clear'}() first"
 
 
 def _counts(cache: Any) -> _Counts:
@@ -497,17 +488,4 @@ def _caches_of(memo: Memo) -> list[Any]:
         return [memo.helper]
     if (kept := kept_cache(f"{memo.module}.{memo.name}")) is not None:
         return [kept]
-    if (module := sys.modules.get(memo.module)) is None or memo.module == "__main__":
-        return []
-    found = _search(weakref.ref(module), len(vars(module)), memo.name)  # it grows while it is imported
-    return [helper for ref in found if (helper := ref()) is not None]
-
-
-@functools.lru_cache(256)
-def _search(module: weakref.ref[Any], _size: int, name: str) -> list[weakref.ref[Any]]:
-    """Find the helpers with a qualified name in a module, also in its classes and closures."""
-    return [
-        weakref.ref(value)
-        for value in reach(list(vars(module()).values()), links_to_data)
-        if type(value) is MEMOIZED and getattr(value, "__qualname__", "") == name
-    ]
+    return memos_named(memo.module, memo.name)

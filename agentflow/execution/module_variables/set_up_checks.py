@@ -1,0 +1,145 @@
+"""Warns if a process has set up for itself another value than the program holds.
+
+A process keeps its own set-up, since a copy would lack what its loader did besides. That is right after a trial call in the
+program, and wrong after an assignment or an edit. Two loads of a model may differ in any way, so without a sign of those in
+the program's source only plain data is compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from types import FunctionType
+from typing import Any, Final, NamedTuple
+
+from agentflow.execution.cache.loader_arguments import Loaders
+from agentflow.execution.module_variables.finding import (
+    CodeSearch,
+    ModuleVariable,
+    Written,
+    is_blank,
+    module_of,
+)
+from agentflow.execution.module_variables.import_values import varying_in
+from agentflow.execution.module_variables.plain_data import NONE, NOT_PLAIN, PlainParts, plain_parts, without
+from agentflow.execution.module_variables.program_writes import is_written_by_program, program_mentions
+from agentflow.execution.module_variables.remembered import remembered_by
+from agentflow.execution.task_context.once_per_process import OncePerProcess, version_here
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.statements import definition_of, writes_in
+
+_MAX_ITEMS: Final = 100_000
+
+_REMEDY: Final = "af.Cluster(initializer=...), or run the calls on threads"
+
+
+class SetUpCheck(NamedTuple):
+    """What the program holds in a variable that the calls set up, or in a memoized function.
+
+    Attributes
+    ----------
+    parts : PlainParts
+        Its plain data, without what each load makes anew.
+    has_all_parts : bool
+        Whether a process must have all of those. Memos have other entries.
+    is_chosen : bool
+        Whether the program seems to have assigned or edited it.
+    """
+
+    parts: PlainParts
+    has_all_parts: bool = False
+    is_chosen: bool = False
+
+    def is_due(self, variable: ModuleVariable) -> bool:
+        """Return whether the calls in this process have set the variable up, or need not have."""
+        value = variable.read()
+        if type(value) in (MEMOIZED, OncePerProcess):
+            return bool(_parts_of(value))
+        return self.is_chosen or not is_blank(value)
+
+    def warning(self, variable: ModuleVariable, *, is_equal: bool) -> str:
+        """Return the warning for this process, or "". `is_equal` says that its whole value equals the program's."""
+        own = _parts_of(variable.read())
+        # None stands for a part that only one side has loaded so far.
+        known = {path: digest for path, digest in own.items() if digest not in (NONE, NOT_PLAIN)}
+        differing = (
+            path
+            for path, digest in self.parts.items()
+            if known.get(path, digest) != digest
+            or (self.has_all_parts and path not in own and len(path) == 1)
+        )
+        path = None if is_equal else next(differing, None)
+        if path is None and (is_equal or not self.is_chosen):
+            return ""
+        verb = "may have" if path is None else "has"
+        what = f"`{path[-1]}`" if path and path[-1].isidentifier() else "value"
+        return (
+            f"`{variable}` {verb} another {what} in your program than in a process, where the calls set it up for "
+            f"themselves. If you have changed it, do that in {_REMEDY}"
+        )
+
+
+def check_of(variable: ModuleVariable, search: CodeSearch, *, can_be_sent: bool) -> SetUpCheck | None:
+    """Return the check of a variable that a process may keep for itself, or None if there is nothing to compare."""
+    value, written = variable.read(), search.written.get(variable)
+    if type(value) in (MEMOIZED, OncePerProcess):
+        parts = _comparable(_parts_of(value), variable, [variable], search.attributes_set_up())
+        return SetUpCheck(parts) if parts else None
+    if written is None or is_blank(value) or any(_accumulates(fn, variable) for fn in written.writers):
+        return None
+    places = ((module_of(fn), fn.__code__.co_qualname.partition(".")[0]) for fn in written.writers)
+    loaders = [ModuleVariable(module, (name,)) for module, name in places if module]
+    parts = _comparable(_parts_of(value), variable, loaders, search.attributes_set_up())
+    # A number or a list of words shows by itself whether it differs.
+    is_shown_by_parts = can_be_sent and parts == _parts_of(value)
+    is_chosen = _is_chosen(variable, written, search)
+    if not (parts or is_chosen):
+        return None
+    return SetUpCheck(parts, has_all_parts=is_shown_by_parts and not written.fillers, is_chosen=is_chosen)
+
+
+def _parts_of(value: Any) -> PlainParts:
+    if type(value) is MEMOIZED:
+        values = remembered_by(value)
+    elif type(value) is OncePerProcess:
+        version = version_here(*value._identity())
+        values = version.remembered() if version else []
+    else:
+        return plain_parts(value, _MAX_ITEMS)
+    return {(each.arguments.hex(), *path): digest for each in values for path, digest in each.parts.items()}
+
+
+def _comparable(
+    parts: PlainParts, variable: ModuleVariable, loaders: Collection[ModuleVariable], state: Collection[str]
+) -> PlainParts:
+    """Leave out the parts that are not plain, are private or are state, and those that may differ with each load."""
+    varying = varying_in(loaders)
+    has_varying = variable.name in varying.names
+
+    def is_comparable(path: tuple[str, ...]) -> bool:
+        name = path[-1] if path else ""
+        is_constant = name in varying.constants if has_varying else name not in varying.names
+        return is_constant and not any(each.startswith("_") for each in path)
+
+    plain = {
+        path: digest for path, digest in without(parts, state).items() if digest not in (NONE, NOT_PLAIN)
+    }
+    return {path: digest for path, digest in plain.items() if is_comparable(path)}
+
+
+def _accumulates(fn: FunctionType, variable: ModuleVariable) -> bool:
+    definition = definition_of(fn.__code__)
+    writes = writes_in(definition) if definition else ()
+    return any(write.accumulates for write in writes if variable.name in write.chain)
+
+
+def _is_chosen(variable: ModuleVariable, written: Written, search: CodeSearch) -> bool:
+    """Return whether the program's source writes a variable, other than as a trial call would."""
+    mentions, names = program_mentions(variable.module), {each.name for each in search.written}
+    if any(mentions.writes(fn.__name__) for fn in written.writers):  # as in `get_model().rate = 10`
+        return True
+    harmless = [
+        fn
+        for fn in written.writers
+        if not Loaders([fn, *search.called], names).may_depend_on_arguments(variable, Written([fn], []))
+    ]
+    return is_written_by_program(variable, mentions, harmless)
