@@ -168,7 +168,11 @@ def _literal(after: Sequence[Instruction]) -> str | None:
     if len(steps) <= count or any(step.is_jump_target for step in after[: after.index(steps[count]) + 1]):
         return None
     is_call = (steps[count].opname, steps[count].argval) == ("CALL", count)
-    return steps[0].argval if is_call or (count == 1 and steps[1].opname == "BINARY_SUBSCR") else None
+    return (
+        steps[0].argval
+        if is_call or (count == 1 and steps[1].opname in ("BINARY_SUBSCR", "STORE_SUBSCR"))
+        else None
+    )
 
 
 def _is_store(name: str, after: Sequence[Instruction]) -> bool:

@@ -41,15 +41,17 @@ from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budg
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.keys import SEED
 from agentflow.execution.cache.lookup import find_entries, stale_reason
-from agentflow.execution.cache.outdated import NAMED, ChangeKind, changes_since, listed
+from agentflow.execution.cache.outdated import NAMED, Change, ChangeKind, changes_since, listed
 from agentflow.execution.cache.plan import Plan
+from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
 from agentflow.execution.cache.versions import read_note
 from agentflow.execution.submission.arguments import Wrapper, unwrapped
 from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.submission.definitions import functions_in
 from agentflow.execution.task_context.task_seeds import TaskSeed, seeds_of
 from agentflow.ids import TaskId
-from agentflow.introspection.cells import variable_of
+from agentflow.introspection.cells import current_shell, variable_of
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.source import lambda_text
 from agentflow.objects.value_files import Damaged
@@ -69,6 +71,11 @@ _RECENT_RESULTS: Final = 4
 _ADDED_COLUMNS_MAX: Final = 8
 _ROW_BYTES_MAX: Final = 1 << 18
 
+_REMEMBERED_VERSIONS: Final = 1024
+
+_executions: Final[dict[bytes, _Execution]] = {}
+"""When this process last submitted each `CallKey.version`. Any thread sets an entry."""
+
 _log = logging.getLogger("agentflow")
 
 
@@ -87,6 +94,7 @@ def report_start_over(flow: Workflow, plan: Plan, cluster: object) -> None:
             entries += planned.report_moves(seeds[tasks[0]])
         if len(tasks) >= TRAIL_ITEMS:
             entries += planned.report()
+            planned.note_execution()
     with suppress(OSError, InvalidConfig):  # writing the results reports it
         plan.keys.folder.write_all(entries, plan.keys.max_bytes)
 
@@ -119,6 +127,17 @@ class _Step(msgspec.Struct, frozen=True, array_like=True):
         return other is not None and (self.key, self.version) == (other.key, other.version)
 
 
+class _Execution(NamedTuple):
+    """What stays the same until the user can have edited a function: its code, and the number of the running cell."""
+
+    code: object
+    cell: int | None
+
+    def is_same_as(self, other: _Execution | None) -> bool:
+        """Compare the code by identity, since a cell that runs again makes equal code."""
+        return other is not None and self.code is other.code and self.cell == other.cell
+
+
 class _Item(NamedTuple):
     """The position of an item's task in the map, and a row's label."""
 
@@ -134,7 +153,7 @@ class _Result(NamedTuple):
 
 
 class _Explanation(NamedTuple):
-    """Why a result does not serve; the `reason` is empty if its item is new after all."""
+    """Why a result does not serve; the `reason` is empty if there is nothing to say."""
 
     reason: str
     advice: str
@@ -160,6 +179,8 @@ class _Map:
         code = getattr(function_in(self._fn), "__code__", None)
         # All lambdas have one name, and another lambda is no edit of this one.
         self._function = reading_of(code).digest if code and code.co_name == "<lambda>" else self._name
+        cell = getattr(current_shell(), "execution_count", None)
+        self._execution = _Execution(code or type(function_in(self._fn)), cell)
         self._is_chunked = isinstance(self._fn, InBatches)
         self._with_row = _row_wrapper(self._fn) if flow.rows else None
         self._rows_per_call = batch_sizes_in(flow).get(ParsedId(tasks[0]).stem or "", 1)
@@ -192,6 +213,13 @@ class _Map:
             keys += [entry.key for entry in recent[:_RECENT_RESULTS]]  # this run may store none
             entries.append(_entry(digest_of("recent results", self._function), keys))
         return entries
+
+    def note_execution(self) -> None:
+        """Record that the present version of the function was submitted now."""
+        if len(_executions) >= _REMEMBERED_VERSIONS:
+            _executions.clear()
+        if version := self._plan.keys.calls[self._tasks[0]].version:
+            _executions[version] = self._execution
 
     def _warn(self, finding: _Finding) -> None:
         if finding.tasks == len(self._tasks):
@@ -396,7 +424,9 @@ class _Map:
             return _Explanation(stale_reason(keys, stale.entry, has_copies=True), advice)
         call = keys.calls[task]
         inputs = call.inputs(self._plan.receipt)
-        changes = changes_since(result.entry, call, inputs, self._fn)
+        changes = changes_since(result.entry, call, inputs, call_in(self._flow, task))
+        if changes and self._is_sweep(result.step.version, changes):
+            return _Explanation("", "")
         named_kinds = [change.kind for change in changes[:NAMED]]
         if ChangeKind.ITEMS in named_kinds:
             return _Explanation(
@@ -413,6 +443,15 @@ class _Map:
             )
         reason = listed([change.text for change in changes])
         return _Explanation(reason, advice, is_about_argument=named_kinds[:1] == [ChangeKind.NAMED_ARGUMENT])
+
+    def _is_sweep(self, earlier_version: bytes, changes: Sequence[Change]) -> bool:
+        """Return whether the running program has assigned a setting since an earlier result, which is then no edit."""
+        variables = [change.variable for change in changes if change.variable]
+        if len(variables) < len(changes):
+            return False
+        if self._execution.is_same_as(_executions.get(earlier_version)):
+            return True
+        return any(map(ProgramPosition(functions_in([self._fn])).is_in_loop_over, variables))
 
     def _how_to_accept(self) -> str:
         line = f"{variable_of(self._cluster, 'cluster')}.cache.accept_edit({_expression_of(self._fn)})"

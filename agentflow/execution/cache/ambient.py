@@ -106,7 +106,8 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
 
     Call it before a task, which may fill the variables of a module, and afterwards, for the modules that it imported.
     """
-    for recorded in ambient:
+    # The digest of a module has the environment variables that its functions read, so those are blamed first.
+    for recorded in sorted(ambient, key=lambda each: each.module != ENVIRONMENT):
         set_up = [state for _, state in _set_up_in([recorded])] if recorded.set_up else ()
         for state in set_up:
             state.observe_loaders()
@@ -135,8 +136,15 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
                 f"the module {recorded.module} is different in the process that ran it; reload it after an edit, and pass "
                 "values as arguments instead of assigning to its variables"
             )
-        which = "" if EVERYTHING in recorded.names else f" ({', '.join(recorded.names)})"
-        return f"the environment{which} is different in the process that ran it; pass the values as arguments"
+        if EVERYTHING in recorded.names:
+            return (
+                "it uses all of os.environ, which is different in the process that ran it; name each variable, as in "
+                'os.environ["NAME"], or pass its value as an argument'
+            )
+        return (
+            f"the environment ({', '.join(recorded.names)}) is different in the process that ran it; pass the values as "
+            'arguments, or leave out one that does not affect the result with @af.cache_key(ignore="NAME")'
+        )
     return ""
 
 

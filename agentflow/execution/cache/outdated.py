@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.signatures import PassesKeywords
 from agentflow.core.task_ids import item_id
 from agentflow.execution.cache import lookup
@@ -23,8 +22,10 @@ from agentflow.execution.cache.keys import (
     combine_digests,
     items_key,
     map_receipt,
+    number_inputs,
 )
 from agentflow.execution.cache.lost_writes import LOST_WRITE
+from agentflow.execution.cache.part_names import variable_in
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -136,9 +137,7 @@ class _Forecast:
         entry = latest.get((name, self._keys.workflow, None)) or latest.get((name, None, call.function))
         if entry is None:
             return ""
-        return listed(
-            [change.text for change in changes_since(entry, call, inputs, self._flow.calls[task].fn)]
-        )
+        return listed([change.text for change in changes_since(entry, call, inputs, self._flow.calls[task])])
 
     @cached_property
     def _entries(self) -> list[Entry]:
@@ -174,24 +173,27 @@ class Change(NamedTuple):
 
     text: str
     kind: ChangeKind = ChangeKind.OTHER
+    variable: str = ""
+    """The name of the variable or function that has changed, if it is one."""
 
 
-def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], fn: Any) -> list[Change]:
-    """Return what differs between a call of `fn` and that of an entry, apart from inputs that are not known yet."""
+def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], given: Call) -> list[Change]:
+    """Return what differs between the `given` call and that of an entry, apart from inputs that are not known yet."""
     if entry.facts is None:
         return [
             Change("its result is from an earlier agentflow, which did not record the files that it used")
         ]
     old, new = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums), call.checksums(inputs)
-    changes = [Change(f"{part} changed") for part in changed_parts(old.parts, new.parts)]
-    for which in {**old.arguments, **new.arguments}:
-        # Another function or file is an argument that differs too, but its name says more.
-        if old.arguments.get(which) == new.arguments.get(which) or (which == 0 and changes):
-            continue
-        if which == JOINT:  # the size itself is in no key
-            changes.append(Change(f"batch_size= was {'added' if which in new.arguments else 'removed'}"))
-        else:
-            changes.append(_changed_argument(fn, which))
+    changes = [
+        Change(f"{part} changed", variable=variable_in(part)) for part in changed_parts(old.parts, new.parts)
+    ]
+    # Another function or file is an argument that differs too, but its name says more.
+    unnamed: set[int | str] = {0} if changes else set()
+    # Handles are numbered through all arguments, so one more changes each later one.
+    if len(old.inputs) != len(inputs):
+        arguments: list[tuple[int | str, Any]] = [*enumerate(given.args, 1), *given.kwargs.items()]
+        unnamed.update(which for which, value in arguments if _has_handles(value))
+    changes += _changed_arguments(given.fn, old.arguments, new.arguments, unnamed)
     if len(old.inputs) != len(inputs):
         changes.append(Change("its dependencies changed"))
     else:
@@ -209,16 +211,49 @@ def listed(changes: Sequence[str]) -> str:
     return ", ".join(changes[:NAMED]) + more
 
 
-def _changed_argument(fn: Any, which: int | str) -> Change:
-    """Return the change of an argument, given its keyword or its position from 1. Position 0 is the function."""
-    if isinstance(which, str):
-        return Change(f"the argument `{which}` changed", ChangeKind.NAMED_ARGUMENT)
-    if not which:
-        return Change("its function changed")
+def _has_handles(argument: Any) -> bool:
+    _, tasks = number_inputs(Call(print, (argument,)), is_map=False)
+    return bool(tasks)
+
+
+def _changed_arguments(
+    fn: Any, old: dict[int | str, int], new: dict[int | str, int], unnamed: Collection[int | str]
+) -> Iterator[Change]:
+    """Compare the checksums of two calls' arguments, by keyword or by position from 1. Position 0 is the function."""
+    parameters = _positional_parameters(fn)
+    before, after = ({parameters.get(which, which): which for which in each} for each in (old, new))
+    for name in before | after:
+        was, now = before.get(name), after.get(name)
+        is_equal = was is not None and now is not None and old[was] == new[now]
+        if now in unnamed or (is_equal and was == now):
+            continue
+        if name == JOINT:  # the size itself is in no key
+            yield Change(f"batch_size= was {'removed' if now is None else 'added'}")
+        elif is_equal:
+            how = "by keyword, and was by position" if now == name else "by position, and was by keyword"
+            yield Change(f"the argument `{name}` is passed {how}")
+        elif isinstance(name, str):
+            yield Change(f"the argument `{name}` {_verb(was, now)}", ChangeKind.NAMED_ARGUMENT)
+        elif name == 0:
+            yield Change("its function changed")
+        elif isinstance(fn, PassesKeywords):
+            yield Change("its items changed", ChangeKind.ITEMS)
+        else:
+            yield Change(f"argument {name} changed")
+
+
+def _verb(was: object, now: object) -> str:
+    if was is None:
+        return "was added"
+    return "was left out" if now is None else "changed"
+
+
+def _positional_parameters(fn: Any) -> dict[int | str, int | str]:
+    """Return the names of the parameters that a function takes by position, from 1, as far as they are known."""
     if isinstance(fn, PassesKeywords):
-        return Change("its items changed", ChangeKind.ITEMS)
-    with suppress(TypeError, ValueError, IndexError):  # it has no signature, or takes fewer arguments
-        parameter = list(signature_of(fn).parameters.values())[which - 1]
-        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD):
-            return _changed_argument(fn, parameter.name)
-    return Change(f"argument {which} changed")
+        return {}
+    try:
+        parameters = signature_of(fn).parameters.values()
+    except (TypeError, ValueError):  # it has no signature
+        return {}
+    return dict(enumerate((each.name for each in parameters if each.kind < each.VAR_POSITIONAL), 1))

@@ -5,6 +5,7 @@ Entries store the checksums of the parts under these names, so their form is par
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 _PACKAGE: Final = "the version of "
@@ -18,6 +19,17 @@ def code_part(name: str) -> str:
 def name_in(part: str) -> str:
     """Undo `code_part`. Any other part is returned as it is."""
     return part.strip("`")
+
+
+def environment_variable(name: str) -> str:
+    """Return what stands for an environment variable among the variables of some code."""
+    return f"os.environ[{name!r}]"
+
+
+def variable_in(part: str) -> str:
+    """Return the name by which `cache_key` can ignore a part, or "" if that is a file, a package or an attribute."""
+    found = re.fullmatch(r"`(?:(\w+)|os\.environ\['(\w+)'\])`", part)
+    return found[1] or found[2] if found else ""
 
 
 def package_part(package: str) -> str:

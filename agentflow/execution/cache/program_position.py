@@ -26,7 +26,7 @@ from agentflow.execution.submission.definitions import functions_in
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.cells import current_shell
 from agentflow.introspection.code_reading import reading_of
-from agentflow.introspection.statements import Chain, Mentions, mentions_in, tree_of
+from agentflow.introspection.statements import Chain, Mentions, mentions_in, tree_of, writes_in
 
 _WRITING_ANYTHING: Final = frozenset({"exec", "setattr"})
 
@@ -84,6 +84,15 @@ class ProgramPosition:
             or any(chain[-1] in _WRITING_ANYTHING for chain in mentions.called)
             or not (mentions.names | words).isdisjoint(setters)
         )
+
+    def is_in_loop_over(self, name: str) -> bool:
+        """Return whether a loop that is running assigns a variable, itself or through a function."""
+        places = [place for stack in self._stacks.values() for place in stack]
+        loops = [
+            loop for place in places for loop in _loops_around(tree_of(place.code.co_filename), place.line)
+        ]
+        is_bound = any(write.chain[-1:] == (name,) for loop in loops for write in writes_in(loop))
+        return is_bound or (bool(loops) and self._passed().mentions.writes(name))
 
     def may_have_called(self, function: Any) -> bool:
         """Return whether one of its statements may have called a function, as one does to edit what that returns."""

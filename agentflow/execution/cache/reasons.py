@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import enum
 import functools
-import re
 from typing import Final, NamedTuple
 
 from agentflow._util.templates import fields_in
-from agentflow.execution.cache.part_names import code_part, name_in
+from agentflow.execution.cache.part_names import variable_in
 
 OPTED_OUT: Final = "it has cache=False"
 RETURNED_NONE: Final = "it returned None and wrote no file, so it is called for its effect"
@@ -54,13 +53,13 @@ def classify(reason: str) -> Classified:
 
     Examples
     --------
-    >>> kind, variable = classify(CHANGED.format(part=code_part("rate")))
+    >>> kind, variable = classify(CHANGED.format(part="`rate`"))
     >>> kind.name, variable
     ('CHANGED', 'rate')
     """
     for template, kind in _KINDS.items():
         if (fields := fields_in(template, reason)) is not None:
-            return Classified(kind, _variable_in(fields.get("part", "")))
+            return Classified(kind, variable_in(fields.get("part", "")))
     return Classified(ReasonKind.OTHER)
 
 
@@ -76,9 +75,3 @@ _KINDS: Final = {
     WRITTEN: ReasonKind.WRITTEN,
     KEEPS_ARGUMENTS: ReasonKind.WRITTEN,
 }
-
-
-def _variable_in(part: str) -> str:
-    """Return the name in a part, or "" if it is a file, a package or an attribute."""
-    name = name_in(part)
-    return name if part == code_part(name) and re.fullmatch(r"\w+", name) else ""

@@ -41,6 +41,7 @@ from agentflow.execution.cache.part_names import (
     name_in,
     package_part,
     settings_part,
+    variable_in,
 )
 from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
 from agentflow.execution.cache.writes import WrittenVariable
@@ -427,11 +428,13 @@ class CodeWatch:
 
     def is_own_change(self, part: str) -> bool:
         """Return whether the code itself writes the variable that has changed, and the program is not suspected of that."""
-        name = name_in(part)
+        name = variable_in(part)
         own = [fn.__code__ for fn in filter(is_users_function, self._functions)]
         in_source = (mentions_in(definition) for definition in filter(None, map(definition_of, own)))
         is_written = any(name in assigned_outside(code) or writes_to(code, name) for code in own) or any(
-            chain[0] == name for mentions in in_source for chain in mentions.written
+            chain[0] == name or chain[-2:] == ("environ", name)
+            for mentions in in_source
+            for chain in mentions.written
         )
         return is_written and not self._set_up.may_be_the_programs(name)
 

@@ -107,7 +107,9 @@ def _as_required(
         return None
     mentions = mentions_of(variable.module)
     if (written := search.written.get(variable)) is not None:
-        loaders = [fn for fn in written.writers if fn not in setters_of(variable, written)]  # a trial call runs those
+        loaders = [
+            fn for fn in written.writers if fn not in setters_of(variable, written)
+        ]  # a trial call runs those
         is_assigned = not is_blank(value) and is_written_by_program(variable, mentions, harmless=loaders)
     else:
         # A trial call may have filled a container in a way that the source does not show.

@@ -158,6 +158,17 @@ def test_a_sweep_and_a_stream_get_one_message_each(book, cluster, caplog):
     assert ["the argument `model` changed" in each for each in said(caplog)] == [True, True]
 
 
+def test_a_sweep_over_a_setting_is_not_told_to_accept_an_edit(book, cluster, caplog):
+    names = book.restart(SOURCE)
+    cluster.map(names["ask"], range(10)).wait()
+    names["PROMPT"] = "b"
+    cluster.map(names["ask"], range(10)).wait()
+    names = book.restart(SOURCE)  # in a new program, only its loop shows that the first round is no edit
+    for names["PROMPT"] in "cd":
+        cluster.map(names["ask"], range(10)).wait()
+    assert said(caplog) == []
+
+
 def test_a_sweep_and_other_chunks_are_recognized_in_other_words(book, cluster, caplog, monkeypatch):
     def reworded(*args):
         return [change._replace(text="something differs") for change in changes_since(*args)]

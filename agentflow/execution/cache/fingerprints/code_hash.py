@@ -41,6 +41,7 @@ from agentflow.execution.cache.fingerprints.query_variables import (
 )
 from agentflow.execution.cache.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.cache.part_names import environment_variable
 from agentflow.introspection.cells import is_ipythons_open
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.lazy_imports import resolve_lazy_imports
@@ -386,7 +387,7 @@ class CodeHash(ValueHash):
     def add_environment_variable(self, name: str) -> None:
         """Add the value of an environment variable that a function reads."""
         self.variables.append(os.environ.get(name))
-        self.add_variable(f"os.environ[{name!r}]", os.environ.get(name))
+        self.add_variable(environment_variable(name), os.environ.get(name))
 
     def add_unloaded_edit(self, namespace: dict[str, Any]) -> None:
         """Add the stamp of a module's file if that was edited but not reloaded."""
@@ -525,7 +526,7 @@ def entries_read(table: Any) -> Any:
 
 
 def is_environment_lookup(use: Use, value: Any) -> bool:
-    """Return whether a use only looks up the environment variable that its `literal` names."""
+    """Return whether a use only looks up or sets the environment variable that its `literal` names."""
     if use.literal is None:
         return False
     if value is os:
