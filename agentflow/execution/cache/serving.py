@@ -219,7 +219,10 @@ class Serving:
                 find = self._find_gathered if kind in _GATHERS else self._find_items
                 if hit := find(at):
                     found[attempt] = hit
-        hits = lookup.find_all(keys, set(wanted.values()) - {b""}, has_copies=self._has_copies(0))
+        has_copies = next(
+            (self._has_copies(at) for at, kind in enumerate(self._kinds) if kind in CALLS), False
+        )
+        hits = lookup.find_all(keys, set(wanted.values()) - {b""}, has_copies=has_copies)
         keys.late_keys.difference_update(hits)  # the user may yet retry a task that has completed
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
