@@ -43,6 +43,8 @@ class Use(NamedTuple):
     """The string by which it is indexed or with which it is called, as in `os.environ["HOME"]` or `os.getenv("HOME", "")`."""
     is_lookup: bool = False
     """Whether the code only indexes it, as in `prices[item]`."""
+    sets_literal: bool = False
+    """Whether the code assigns the item that `literal` names."""
 
 
 class CodeAnalysis(NamedTuple):
@@ -139,6 +141,7 @@ def _uses(
         loads = itertools.takewhile(lambda each: each.opname == "LOAD_ATTR", after)
         path = tuple(each.argval for each in loads)
         literal = _literal(after[len(path) :])
+        sets_literal = literal is not None and after[len(path) + 1].opname == "STORE_SUBSCR"
         if is_global or (step.opname == "LOAD_DEREF" and name in code.co_freevars):
             is_store = _is_store(name, after)
             is_lookup = after[0].opname.startswith(_PLAIN_LOADS) and _is_reading(after, may_bind=False)
@@ -150,12 +153,16 @@ def _uses(
                 is_unconditional,
                 literal,
                 is_lookup,
+                sets_literal,
             )
         # Any other load of a cell passes it to an inner function, whose uses are found separately.
         is_passed_on = name in cells and step.opname != "LOAD_DEREF"
         for use in () if is_passed_on else imported.get(name, ()):
             yield use._replace(
-                path=(*(use.path or ()), *path), is_unconditional=is_unconditional, literal=literal
+                path=(*(use.path or ()), *path),
+                is_unconditional=is_unconditional,
+                literal=literal,
+                sets_literal=sets_literal,
             )
 
 
@@ -168,11 +175,8 @@ def _literal(after: Sequence[Instruction]) -> str | None:
     if len(steps) <= count or any(step.is_jump_target for step in after[: after.index(steps[count]) + 1]):
         return None
     is_call = (steps[count].opname, steps[count].argval) == ("CALL", count)
-    return (
-        steps[0].argval
-        if is_call or (count == 1 and steps[1].opname in ("BINARY_SUBSCR", "STORE_SUBSCR"))
-        else None
-    )
+    is_index = count == 1 and steps[1].opname in ("BINARY_SUBSCR", "STORE_SUBSCR")
+    return steps[0].argval if is_call or is_index else None
 
 
 def _is_store(name: str, after: Sequence[Instruction]) -> bool:

@@ -13,10 +13,11 @@ import weakref
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash, only_writes
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash, is_environment_lookup, only_writes
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.cache.part_names import environment_variable
 from agentflow.introspection.code_reading import Use
 from agentflow.introspection.global_names import assigned_outside
 from agentflow.introspection.reach import ABSENT
@@ -72,6 +73,8 @@ class LoaderInputs(CodeHash):
         self._exposed = {_LOADER}
         """The variables whose objects the code may modify."""
         self._absent: set[str] = set()
+        self._exported: set[str] = set()
+        """The environment variables that the code assigns."""
         self._tokens: _Tokens = {}
         self._earlier_tokens: _Tokens = earlier._tokens if earlier else {}
         self._is_in_library = False
@@ -93,7 +96,7 @@ class LoaderInputs(CodeHash):
         assigned = {name for code in self._codes for name in assigned_outside(code)}
         return all(
             old.digest == new.digest or (old.identity == new.identity and name in self._exposed)
-            for name in self._variables.keys() - assigned
+            for name in self._variables.keys() - assigned - self._exported
             for old, new in zip(earlier._variables.get(name, ()), self._variables[name], strict=False)
         )
 
@@ -157,6 +160,8 @@ class LoaderInputs(CodeHash):
     def _add_use(self, use: Use, value: Any, fn: types.FunctionType, done: set[object]) -> None:
         if value is ABSENT:
             self._absent.add(use.name)
+        elif use.sets_literal and is_environment_lookup(use, value):
+            self._exported.add(environment_variable(use.literal or ""))
         elif not _only_reads(use, value):
             self._exposed.update((use.name, *(use.path or ())))
         super()._add_use(use, value, fn, done)
