@@ -25,7 +25,7 @@ def is_cache(kind: type, name: str) -> bool:
     descriptor = type(next((vars(base)[name] for base in kind.__mro__ if name in vars(base)), None))
     if "cache" in descriptor.__name__.lower():  # `functools.cached_property`, or a library's own
         return not hasattr(descriptor, "__set__")
-    return "cache" in name.lower() and is_library_class(kind)
+    return is_library_class(kind) and "cache" in name.lower()
 
 
 def lost_attributes(value: Any, kept: Container[str]) -> list[str]:

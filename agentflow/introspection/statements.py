@@ -8,7 +8,7 @@ import linecache
 import math
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from types import CodeType
 from typing import Final, NamedTuple, TypeAlias
 
@@ -19,6 +19,12 @@ Chain: TypeAlias = tuple[str, ...]
 """The names along an expression. Those of `config.get().db["port"]` are `config`, `get`, `db` and `port`."""
 
 Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
+
+ARGUMENT: Final = "<argument>"
+"""Begins a chain that starts at a parameter of a function."""
+
+RESULT: Final = "()"
+"""Stands for a call in the value of a variable. After `s = get()`, the chain of `s.rate` is also `get`, this, and `rate`."""
 
 _METHODS: Final = WRITES | {"pop", "popitem", "remove"}
 _SETTING_BY_NAME: Final = frozenset({"setattr", "delattr", "patch", "object"})
@@ -56,7 +62,10 @@ class Write(NamedTuple):
 
 
 class Mentions(NamedTuple):
-    """What some statements name. A function's own variables are not among the `written` and those that are `reset` to None."""
+    """What some statements name. A function's own variables are not among the `written` and those that are `reset` to None.
+
+    A chain that starts at a variable is also there with each chain that the source assigns to that variable.
+    """
 
     written: frozenset[Chain] = frozenset()
     reset: frozenset[Chain] = frozenset()
@@ -124,6 +133,8 @@ def chain_of(node: ast.AST) -> Chain:
     match node:
         case ast.Name(id=name):
             return (name,)
+        case ast.Call(func=ast.Name(id="vars"), args=[owner]) | ast.Attribute(value=owner, attr="__dict__"):
+            return chain_of(owner)
         case (
             ast.Attribute(value=owner, attr=name)
             | ast.Subscript(value=owner, slice=ast.Constant(value=str(name)))
@@ -181,6 +192,8 @@ def mentions_in(tree: ast.AST, first_line: int = 0, last_line: float = math.inf)
     --------
     >>> sorted(mentions_in(ast.parse("rate = config.RATE = 2; fees.update(low=1); setattr(config, 'A', 1)")).written)
     [('config', 'A'), ('config', 'RATE'), ('fees', 'low')]
+    >>> sorted(mentions_in(ast.parse("import config as c; fees = c.fees(); fees['low'] = 1")).written)
+    [('c', 'fees', '()', 'low'), ('config', 'fees', '()', 'low'), ('fees', 'low')]
     """
     everything = list(ast.walk(tree))
     declared = {name for node in everything if isinstance(node, ast.Global) for name in node.names}
@@ -189,26 +202,66 @@ def mentions_in(tree: ast.AST, first_line: int = 0, last_line: float = math.inf)
     ]
     calls = [node for node in nodes if isinstance(node, ast.Call)]
     written = {_chain_by_name(call) for call in calls if name_called(call) in _SETTING_BY_NAME}
-    reset = set()
+    rebound: set[Chain] = set()
+    reset: set[Chain] = set()
     for write in writes_in(tree):
         is_own_variable = isinstance(write.target, ast.Name) and write.target.id not in declared
         if not first_line <= write.target.lineno <= last_line:
             continue
         if isinstance(write.node, ast.Call):
-            written.add((*write.chain, *_keys_given(write.node)))
+            written.update([(*write.chain, key) for key in _keys_given(write.node)] or [write.chain])
         elif write.is_reset and not is_own_variable:
             reset.add(write.chain)
         elif not is_own_variable:
-            written.add(write.chain)
+            # To assign a global does not change the value that it had.
+            (rebound if isinstance(write.target, ast.Name) else written).add(write.chain)
     texts = [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)]
     chains = (chain_of(node) for node in nodes if isinstance(node, ast.Name | ast.Attribute))
+    aliases = _aliases_in(tree)
     return Mentions(
-        written=frozenset(filter(None, written)),
-        reset=frozenset(filter(None, reset)),
-        called=frozenset(filter(None, map(chain_of, calls))),
+        written=_with_aliases(written, aliases) | rebound,
+        reset=_with_aliases((chain for chain in reset if len(chain) > 1), aliases) | set(filter(None, reset)),
+        called=_with_aliases(map(chain_of, calls), aliases),
         names=frozenset(chain[-1] for chain in chains),
         words=frozenset(word for text in texts for word in _WORD.findall(text)),
     )
+
+
+@functools.lru_cache(256)
+def _aliases_in(tree: ast.AST) -> dict[str, set[Chain]]:
+    """Return the chains that some source assigns to each variable, in any of its scopes."""
+    pairs: list[tuple[str, Chain]] = []
+    for node in ast.walk(tree):
+        match node:
+            case ast.arg(arg=name) if name not in ("self", "cls"):
+                pairs.append((name, (ARGUMENT,)))
+            case ast.Import(names=names):
+                pairs += [(each.asname, tuple(each.name.split("."))) for each in names if each.asname]
+            case ast.ImportFrom(module=str(module), names=names):
+                pairs += [(each.asname or each.name, (*module.split("."), each.name)) for each in names]
+    for write in writes_in(tree):
+        match write:
+            case Write(node=ast.Call() | ast.AugAssign()):
+                pass
+            case Write(target=ast.Name(id=name), values=[value]) if chain := chain_of(value):
+                pairs.append((name, (*chain, RESULT) if isinstance(value, ast.Call) else chain))
+    aliases: dict[str, set[Chain]] = {}
+    for name, chain in pairs:
+        aliases.setdefault(name, set()).add(chain)
+    return aliases
+
+
+def _with_aliases(chains: Iterable[Chain], aliases: Mapping[str, set[Chain]]) -> frozenset[Chain]:
+    found = set()
+    for chain in filter(None, set(chains)):
+        # Each variable is replaced once, since `df = df.dropna()` has no end.
+        spellings, replaced = [chain], set()
+        for first, *rest in spellings:
+            if first not in replaced:
+                replaced.add(first)
+                spellings += [(*alias, *rest) for alias in sorted(aliases.get(first, ()))]
+        found.update(spellings)
+    return frozenset(found)
 
 
 def _chain_by_name(call: ast.Call) -> Chain:

@@ -78,6 +78,7 @@ from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.keys import KeyMaker, Repeats
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
+from agentflow.execution.cache.program_position import note_submission
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import (
     RunHints,
@@ -214,6 +215,7 @@ class RunManager:
         part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
         `ClusterAPI.submit` documents the other parameters.
         """
+        note_submission()
         spans = spans_here() if self.is_traced else None
         settings = self.settings_for_tasks(settings)
         plan = None

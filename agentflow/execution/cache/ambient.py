@@ -134,7 +134,7 @@ def ambient_mismatch(ambient: Iterable[Ambient]) -> str:
         if recorded.module != ENVIRONMENT:
             return (
                 f"the module {recorded.module} is different in the process that ran it; reload it after an edit, and pass "
-                "values as arguments instead of assigning to its variables"
+                "as arguments the values that you assign to its variables, or that each import makes anew"
             )
         if EVERYTHING in recorded.names:
             return (

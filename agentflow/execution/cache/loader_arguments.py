@@ -41,6 +41,8 @@ class Loaders:
         """Return whether a call may read in a variable what the arguments of another have put there."""
         if not any(_may_read(fn, variable.name) for fn in self._functions):
             return False
+        if any(self._finishes_with_arguments(fn, written) for fn in self._functions):
+            return True
         ways: dict[str, set[tuple[str, ast.AST]]] = {}
         for fn in dict.fromkeys(written.writers):
             definition, varying = definition_of(fn.__code__), self._varying_names(fn)
@@ -76,6 +78,27 @@ class Loaders:
                     members = members_along(value, use.path)
                     found.append(members[-1][1] if members else value)
         return found
+
+    def _finishes_with_arguments(self, fn: FunctionType, written: Written) -> bool:
+        """Return whether a function uses its arguments in a branch that has a loader called, as to configure the model."""
+        loaders = {each.__name__ for each in written.assigners}
+        if loaders.isdisjoint(reading_of(fn.__code__).names) or not (
+            definition := definition_of(fn.__code__)
+        ):
+            return False
+        guards = (
+            node
+            for node in ast.walk(definition)
+            if isinstance(node, ast.If) and names_in(node.test) & {*self._written}
+        )
+        for statements in (branch for guard in guards for branch in (guard.body, guard.orelse)):
+            branch = ast.Module(statements, [])
+            if loaders & names_in(branch) and (varying := self._varying_names(fn)):
+                # What it returns from there is its own result.
+                steps = [each for each in statements if not isinstance(each, ast.Return)]
+                if any(_uses_any(each, varying | _bound_outside(branch, definition)) for each in steps):
+                    return True
+        return False
 
     def _varying_names(self, fn: FunctionType) -> set[str]:
         """Return the variables of a function that may differ between its calls from the start."""

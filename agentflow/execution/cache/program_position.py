@@ -21,8 +21,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.errors.user_code import is_users
 from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.module_variables.finding import functions_named
-from agentflow.execution.submission.definitions import functions_in
+from agentflow.execution.module_variables.finding import functions_named, members_of
+from agentflow.execution.submission.definitions import functions_called, functions_in
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.cells import current_shell
 from agentflow.introspection.code_reading import reading_of
@@ -30,12 +30,21 @@ from agentflow.introspection.statements import Chain, Mentions, mentions_in, tre
 
 _WRITING_ANYTHING: Final = frozenset({"exec", "setattr"})
 
+_latest_submission = object()
+
+
+def note_submission() -> None:
+    """Note that a submission begins. Until the next one, a loop that has made it is still in the same round."""
+    global _latest_submission
+    _latest_submission = object()
+
 
 class _Place(NamedTuple):
     """Where a frame of the user's code is. The frame itself would keep its variables alive."""
 
     code: CodeType
     line: int
+    offset: int
     namespace: dict[str, Any]
 
     def is_in_frame_of(self, other: _Place) -> bool:
@@ -72,6 +81,7 @@ class ProgramPosition:
     def __init__(self, own: Iterable[FunctionType]) -> None:
         self._own = {code for fn in own for code in nested_code(fn.__code__)}
         self._stacks = self._stacks_now()
+        self._submission = _latest_submission
         self._cells = len(_cells_run())
         self._latest: tuple[object, _Passed] | None = None
 
@@ -92,7 +102,7 @@ class ProgramPosition:
             loop for place in places for loop in _loops_around(tree_of(place.code.co_filename), place.line)
         ]
         is_bound = any(write.chain[-1:] == (name,) for loop in loops for write in writes_in(loop))
-        return is_bound or (bool(loops) and self._passed().mentions.writes(name))
+        return is_bound or (bool(loops) and self._passed(has_repeated=True).mentions.writes(name))
 
     def may_have_called(self, function: Any) -> bool:
         """Return whether one of its statements may have called a function, as one does to edit what that returns."""
@@ -102,51 +112,84 @@ class ProgramPosition:
         innermost, stacks = sys._current_frames(), {}
         for thread, top in innermost.items():
             frames = [pair for pair in traceback.walk_stack(top) if is_users(pair[0].f_code.co_filename)]
-            places = [_Place(frame.f_code, line or 0, frame.f_globals) for frame, line in reversed(frames)]
+            places = [
+                _Place(frame.f_code, line or 0, frame.f_lasti, frame.f_globals)
+                for frame, line in reversed(frames)
+            ]
             if places := [place for place in places if place.code not in self._own]:
                 stacks[thread] = places
         innermost.clear()  # this frame is among them, and the cycle would keep the variables of all the others alive
         return stacks
 
-    def _passed(self) -> _Passed:
+    def _passed(self, *, has_repeated: bool = False) -> _Passed:
         now, cells = self._stacks_now(), _cells_run()[self._cells :]
-        state = len(cells), [[place[:2] for place in now.get(thread, ())] for thread in self._stacks]
+        has_repeated |= _latest_submission is not self._submission
+        state = (
+            len(cells),
+            has_repeated,
+            [[place[:3] for place in now.get(thread, ())] for thread in self._stacks],
+        )
         if (latest := self._latest) is not None and latest[0] == state:
             return latest[1]
         found = [
-            each for thread, then in self._stacks.items() for each in _between(then, now.get(thread, []))
+            each
+            for thread, then in self._stacks.items()
+            for each in _between(then, now.get(thread, []), has_repeated=has_repeated)
         ]
         direct = Mentions.union([*(mentions for _, mentions in found), *map(_mentions_of_cell, cells)])
         namespaces = [place.namespace for place, _ in found] + ([current_shell().user_ns] if cells else [])
         inner = (code for place, _ in found for code in nested_code(place.code) if code is not place.code)
         reached = {code for code in inner if code.co_name in direct.names}
         reached.update(fn.__code__ for fn in _functions_named(namespaces, direct.names))
+        reached.update(
+            fn.__code__ for fn in _methods_named(namespaces, {chain[-1] for chain in direct.called})
+        )
         everything = Mentions.union([direct, *map(_mentions_of, reached - self._own)])
-        called = [each for chain in direct.called for space in namespaces for each in _along(chain, space)]
+        called = [_value_of(chain, space) for chain in direct.called for space in namespaces]
         passed = _Passed(everything, direct.words, called)
         self._latest = state, passed
         return passed
 
 
-def _between(then: list[_Place], now: list[_Place]) -> Iterator[tuple[_Place, Mentions]]:
+def _between(
+    then: list[_Place], now: list[_Place], *, has_repeated: bool
+) -> Iterator[tuple[_Place, Mentions]]:
     """Yield each frame of a thread that may have moved, with what its statements in between name."""
     is_unmoved = True
+    has_repeated |= [place.offset for place in now] < [place.offset for place in then]
     for before, after in itertools.zip_longest(then, now[: len(then)]):
+        tree = tree_of(before.code.co_filename)
+        loops = _loops_around(tree, before.line)
         if not (is_unmoved and after and after.is_in_frame_of(before)):
             is_unmoved = False
-            yield before, _mentions_of(before.code, before.line)
+            yield before, _mentions_of(before.code, before.line, loops=loops)
             continue
-        tree = tree_of(before.code.co_filename)
-        is_unmoved = after.line == before.line and not _loops_around(tree, before.line)
+        if not has_repeated and after.line >= before.line:
+            loops = [
+                loop for loop in loops if after.line > (loop.end_lineno or 0) or _may_skip(loop, before.line)
+            ]
+        is_unmoved = after.line == before.line and not loops
         if not is_unmoved or before is then[-1]:
             # A `with` statement ends on its first line.
             ends = (each.end_lineno or 0 for each in _statements(tree) if each.lineno == after.line)
             last = after.line if after.line >= before.line else max(before.line, *ends, 0)
-            yield before, _mentions_of(before.code, before.line, last)
+            yield before, _mentions_of(before.code, before.line, last, loops)
 
 
-def _mentions_of(code: CodeType, first: int = 0, last: float | None = None) -> Mentions:
-    """Return what some lines of code name, by default up to its end, with the loops around the first."""
+def _may_skip(loop: ast.stmt, line: int) -> bool:
+    """Return whether a round of a loop may go past a line without running it."""
+    branches = ast.If | ast.IfExp | ast.Match | ast.Try
+    return any(
+        (isinstance(node, ast.Continue) and node.lineno < line)
+        or (isinstance(node, branches) and node.lineno <= line <= (node.end_lineno or 0))
+        for node in ast.walk(loop)
+    )
+
+
+def _mentions_of(
+    code: CodeType, first: int = 0, last: float | None = None, loops: Iterable[ast.stmt] = ()
+) -> Mentions:
+    """Return what some lines of code name, by default up to its end, together with some loops."""
     tree = tree_of(code.co_filename)
     if not _statements(tree):  # without its source, any name may be written
         names = frozenset({*reading_of(code).names, *reading_of(code).strings})
@@ -155,7 +198,7 @@ def _mentions_of(code: CodeType, first: int = 0, last: float | None = None) -> M
     if last is None:
         lines = (line or 0 for part in nested_code(code) for _, _, line in part.co_lines())
         last = math.inf if code.co_name == "<module>" else max(lines)
-    for loop in _loops_around(tree, first):
+    for loop in loops:
         first, last = min(first, loop.lineno), max(last, loop.end_lineno or 0)
     return mentions_in(tree, first or code.co_firstlineno, last)
 
@@ -183,14 +226,22 @@ def _mentions_of_cell(source: str) -> Mentions:
         return Mentions()
 
 
-def _along(chain: Chain, namespace: Mapping[str, Any]) -> Iterator[Any]:
-    """Yield the modules, classes and functions to which the names of a chain lead."""
+def _value_of(chain: Chain, namespace: Mapping[str, Any]) -> Any:
+    """Return the module, class or function to which the names of a chain lead, or None."""
+    value: Any = None
     for name in chain:
-        if name not in namespace:
-            return
-        value = namespace[name]
-        yield value.__func__ if type(value) in (classmethod, staticmethod) else value
+        value = namespace.get(name)
         namespace = vars(value if issubclass(type(value), ModuleType | type) else type(value))
+    return value.__func__ if type(value) in (classmethod, staticmethod) else value
+
+
+def _methods_named(spaces: list[dict[str, Any]], names: Collection[str]) -> list[FunctionType]:
+    """List the methods with some names of the user's classes, and what they call. A local variable may hold an instance."""
+    values = [value for space in spaces for value in list(space.values())]
+    modules = [each for each in values if type(each) is ModuleType and is_local(each.__name__)]
+    values += [value for module in modules for value in list(vars(module).values())]
+    classes = [each for each in values if issubclass(type(each), type) and is_local(each.__module__)]
+    return functions_called([fn for each in classes for fn in members_of(each) if fn.__name__ in names])
 
 
 def _functions_named(spaces: list[dict[str, Any]], names: Collection[str]) -> list[FunctionType]:

@@ -35,6 +35,7 @@ from agentflow.execution.module_variables.finding import (
     setters_of,
     variables_written,
 )
+from agentflow.execution.module_variables.program_writes import only_resets
 from agentflow.execution.submission.definitions import functions_in, is_users_function
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import ABSENT
@@ -208,7 +209,12 @@ class SetUp:
     def may_be_the_programs(self, name: str) -> bool:
         """Return whether the program may have written a variable with this name since the submission."""
         alike = {variable: written for variable, written in self._written.items() if variable.name == name}
-        setters = [fn.__name__ for variable, written in alike.items() for fn in setters_of(variable, written)]
+        setters = [
+            fn.__name__
+            for variable, written in alike.items()
+            for fn in setters_of(variable, written)
+            if not only_resets(fn, variable)
+        ]
         # The program may call the task's own function, but it calls a helper to get at the value.
         getters = [fn for written in alike.values() for fn in written.writers if fn is not self._called[0]]
         return self.program.may_have_written(name, setters) or any(map(self.program.may_have_called, getters))

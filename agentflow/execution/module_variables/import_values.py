@@ -220,9 +220,10 @@ def _imported_by(module: str, name: str) -> list[_Name]:
     for statement in (*_bindings_of(module, name), *_bindings_of(module, "*")):
         if isinstance(statement, ast.ImportFrom):
             package = sys.modules[module].__package__
-            other = importlib.util.resolve_name(
-                "." * statement.level + (statement.module or ""), package or "_"
-            )
+            try:
+                other = importlib.util.resolve_name("." * statement.level + (statement.module or ""), package)
+            except ImportError:  # the module's own import has failed alike, and has taken another branch
+                continue
             originals = [
                 name if each.name == "*" else each.name
                 for each in statement.names

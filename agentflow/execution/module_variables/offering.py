@@ -32,6 +32,7 @@ from agentflow.execution.module_variables.finding import (
     CodeSearch,
     ModuleVariable,
     Written,
+    is_blank,
     setters_of,
     variable_of,
     variables_reached,
@@ -40,7 +41,7 @@ from agentflow.execution.module_variables.finding import (
 from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers, Versions
 from agentflow.execution.module_variables.import_values import Varying, varying_in
 from agentflow.execution.module_variables.plain_data import is_record
-from agentflow.execution.module_variables.program_writes import is_written_by_program, program_mentions
+from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.set_up_checks import SetUpCheck, check_of
 from agentflow.execution.placement.blobs import Blobs
 from agentflow.execution.task_context.once_per_process import OncePerProcess
@@ -72,6 +73,9 @@ class _Known:
     """The value itself, if it is small and its fingerprint cannot change."""
     replacements: int = 0
     """How often it has got another object, where the fingerprint may not show that."""
+    is_blank: bool = False
+    resets: int = 0
+    """How often the program has dropped the value that it had set up here, perhaps to load another."""
     equal_comparisons: int = 0
     has_changed: bool = False
     compare_at: float = 0.0
@@ -159,7 +163,9 @@ class ModuleOffers:
         began = time.monotonic()
         # A model or a memo is hardly ever sent, so little time is spent on it.
         found = fingerprint(value, search.modules, SMALL_BYTES if is_set_up else COMPARED_BYTES)
-        new = _Known(spec, id(value), outline(value), found, obstacle=found.obstacle)
+        new = _Known(
+            spec, id(value), outline(value), found, is_blank=is_blank(value), obstacle=found.obstacle
+        )
         is_small_scalar = type(value) in SCALARS and found.weight_bytes <= SMALL_BYTES
         if is_small_scalar or (type(value) is FunctionType and variable_of(value)):
             new.constant = (value,)
@@ -167,6 +173,7 @@ class ModuleOffers:
         if old is not None:
             is_replaced = old.value_id != new.value_id and not found.is_complete
             new.replacements = old.replacements + is_replaced
+            new.resets = old.resets
             if found.digest == old.fingerprint.digest and not is_replaced:
                 new.equal_comparisons = old.equal_comparisons + 1
                 new.has_changed = old.has_changed
@@ -175,6 +182,9 @@ class ModuleOffers:
                 new.checks = old.checks if found.is_complete else {}
             else:
                 new.has_changed = True
+                new.resets += (
+                    is_set_up and not old.is_blank and ProgramWrites(variable.module).resets(variable)
+                )
                 # Only now is it known that a process lacks the value, which is then worth any time.
                 if found.obstacle == TOO_LARGE and not is_set_up:
                     new.obstacle = ""
@@ -194,10 +204,15 @@ class ModuleOffers:
         kept = {each: _when_kept(each, written, known) for each, written in search.written.items()}
         kept |= {each: Kept.AFTER_FIRST for each in of_initializer if initializer.may_assign(each)}
 
+        def version_of(variable: ModuleVariable) -> tuple[bytes, int]:
+            record = known[variable]
+            if variable in search.written:  # a trial call changes its value, but is no reason to load again
+                return b"", record.resets
+            return record.fingerprint.digest, record.replacements
+
         def inputs_of(code: Iterable[Any]) -> Versions:
             """Return the variables from which some code may compute a part of the set-up."""
-            inputs = (variables_reached(code) & known.keys()) - search.written.keys()
-            return {each: (known[each].fingerprint.digest, known[each].replacements) for each in inputs}
+            return {each: version_of(each) for each in variables_reached(code) & known.keys()}
 
         offers = []
         for variable, record in known.items():
@@ -270,10 +285,8 @@ def _when_kept(variable: ModuleVariable, written: Written, known: Mapping[Module
 
 
 def _check_of(variable: ModuleVariable, known: _Known, search: CodeSearch) -> SetUpCheck | None:
-    if type(variable.read()) in (
-        MEMOIZED,
-        OncePerProcess,
-    ):  # its fingerprint does not show a change of its values
+    if type(variable.read()) in (MEMOIZED, OncePerProcess):
+        # Its fingerprint does not show a change of its values.
         return check_of(variable, search, can_be_sent=False)
     if (written := search.written.get(variable)) is None:
         return None
@@ -288,10 +301,12 @@ def _varying_of(variable: ModuleVariable, known: _Known) -> Varying:
     is_code = type(value) in (FunctionType, MEMOIZED, OncePerProcess, ModuleType) or isinstance(value, type)
     if is_code or known.has_changed or value is ABSENT or not (varying := varying_in([variable])).names:
         return Varying()
-    mentions = program_mentions(variable.module)
-    if is_written_by_program(variable, mentions):
+    program = ProgramWrites(variable.module)
+    if program.writes(variable):
         return Varying()
-    names = frozenset(name for name in varying.names if not mentions.writes(name))
+    names = frozenset(
+        name for name in varying.names if name == variable.name or not program.writes_part(name)
+    )
     has_named_parts = isinstance(value, dict) or is_record(value)
     return Varying(varying.is_unique and variable.name in names and not has_named_parts, names)
 

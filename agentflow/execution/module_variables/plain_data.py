@@ -28,12 +28,17 @@ NOT_PLAIN: Final = b""
 """Takes the place of the digest of a part that is too large, or is a model, a client or the like."""
 
 MAX_ITEMS: Final = 1000
-"""By default, a longer container is not plain. A cache compares settings after each call."""
+"""By default, a longer container is not plain, nor is one beyond a total of three times as many items.
 
+A cache compares settings after each call, which must be cheap also for a helper that returns data.
+"""
+
+_CHARACTERS_PER_ITEM: Final = 100
 _MAX_ENTRIES: Final = 256
 _MAX_PARTS: Final = 2048
 _MAX_DEPTH: Final = 6
 
+_CONTAINERS: Final = (list, tuple, set, frozenset, dict)
 _KNOWN_BY_REPR: Final = (
     *(PurePath, uuid.UUID, decimal.Decimal, fractions.Fraction, range),
     *(datetime.date, datetime.time, datetime.timedelta),
@@ -52,13 +57,19 @@ def plain_parts(value: Any, max_items: int = MAX_ITEMS) -> PlainParts:
     """
     parts: PlainParts = {}
     waiting: list[tuple[tuple[str, ...], Any]] = [((), value)]
+    room = 3 * max_items
     for path, each in waiting:
         has_room = len(path) < _MAX_DEPTH and len(waiting) < _MAX_PARTS
+        size = _size_of(each)
+        if size > min(room, max_items):
+            parts[path] = NOT_PLAIN
+            continue
+        room -= size
         entries = entries_of(each) if has_room else {}
         if entries:
             waiting += [((*path, name), entry) for name, entry in entries.items()]
         else:
-            parts[path] = _digest_of(each, max_items)
+            parts[path] = _digest_of(each)
     return parts
 
 
@@ -91,10 +102,17 @@ def entries_of(value: Any) -> dict[str, Any]:
         return {str(at): item for at, item in enumerate(value)} if is_nested else {}
     if not is_record(value):
         return {}
-    attributes = own_attributes(value) | slot_values(value)
+    attributes = {_name_of(key): entry for key, entry in own_attributes(value).items()} | slot_values(value)
     # pydantic has slots for its own records, such as which fields were given.
     names = [name for name in attributes if not (name.startswith("__") or is_cache(kind, name))]
     return {name: attributes[name] for name in names} | (attributes.get("__pydantic_extra__") or {})
+
+
+def _size_of(value: Any) -> int:
+    kind = type(value)
+    if kind in (str, bytes):
+        return len(value) // _CHARACTERS_PER_ITEM
+    return len(value) if issubclass(kind, _CONTAINERS) else 0
 
 
 def _name_of(key: Any) -> str:
@@ -102,10 +120,10 @@ def _name_of(key: Any) -> str:
         return key
     if isinstance(key, type):  # as in a table of singletons
         return key.__name__
-    return _digest_of(key, MAX_ITEMS).hex()
+    return "#" + _digest_of(key).hex()  # so that no message takes it for a name
 
 
-def _digest_of(value: Any, max_items: int) -> bytes:
+def _digest_of(value: Any, *, is_item: bool = False) -> bytes:
     kind = type(value)
     if kind in SCALARS:
         data = marshal.dumps(value, 2)  # later formats depend on the counts of references
@@ -113,19 +131,19 @@ def _digest_of(value: Any, max_items: int) -> bytes:
         data = f"{kind.__name__}.{value._name_}".encode()
     elif issubclass(kind, _KNOWN_BY_REPR) or is_a(value, "numpy", "generic"):
         data = ascii(value).encode()
-    elif issubclass(kind, list | tuple | set | frozenset | dict) and len(value) <= max_items:
+    elif issubclass(kind, _CONTAINERS) and not (is_item and value):
         items = [*value, *value.values()] if issubclass(kind, dict) else list(value)
-        is_flat = SCALARS.issuperset(map(type, items))
-        digests = [marshal.dumps(item, 2) if is_flat else _digest_of(item, 0) for item in items]
-        if not all(digests):
-            return NOT_PLAIN
-        data = kind.__name__.encode() + b"".join(
-            sorted(digests) if issubclass(kind, set | frozenset) else digests
-        )
+        if not SCALARS.issuperset(map(type, items)):
+            items = [_digest_of(item, is_item=True) for item in items]
+            if not all(items):
+                return NOT_PLAIN
+        if issubclass(kind, set | frozenset):
+            items.sort(key=ascii)
+        data = kind.__name__.encode() + marshal.dumps(items, 2)
     else:
         return NOT_PLAIN
     return hashlib.sha256(data).digest()[:16]
 
 
-NONE: Final = _digest_of(None, 0)
+NONE: Final = _digest_of(None)
 """The digest of None."""

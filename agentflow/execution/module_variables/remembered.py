@@ -9,7 +9,7 @@ import sys
 import weakref
 from typing import Any, Final, NamedTuple
 
-from agentflow.execution.module_variables.plain_data import PlainParts, is_record, plain_parts
+from agentflow.execution.module_variables.plain_data import NOT_PLAIN, PlainParts, is_record, plain_parts
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach
@@ -29,12 +29,14 @@ class Remembered(NamedTuple):
     @classmethod
     def of(cls, key: Any, value: Any, first_parts: PlainParts | None = None) -> Remembered:
         """Describe an entry of a helper."""
-        return cls(_digest_of_key(key), value, settings_in(value), first_parts)
+        arguments = _digest_of_key(key)
+        return cls(arguments, value, settings_in(value) if arguments else {}, first_parts)
 
 
 def settings_in(value: Any) -> PlainParts:
-    """Return the plain parts of a dict or a record; nothing for other values, which a program cannot edit or rarely does."""
-    return plain_parts(value) if issubclass(type(value), dict) or is_record(value) else {}
+    """Return the plain parts of a container or a record; nothing for other values, which a program cannot edit or rarely does."""
+    parts = plain_parts(value) if issubclass(type(value), dict | list | set) or is_record(value) else {}
+    return {} if parts == {(): NOT_PLAIN} else parts
 
 
 def remembered_by(memoized: Any) -> list[Remembered]:
@@ -83,7 +85,22 @@ def _search(module: weakref.ref[Any], _size: int, name: str) -> list[weakref.ref
 
 
 def _digest_of_key(key: Any) -> bytes:
-    return hashlib.sha256(ascii(sorted(plain_parts(key).items())).encode()).digest()
+    """Return the digest of some arguments, or empty bytes if they are not plain, so that two might have the same."""
+    parts = plain_parts(_comparable(key))
+    return (
+        b"" if NOT_PLAIN in parts.values() else hashlib.sha256(ascii(sorted(parts.items())).encode()).digest()
+    )
+
+
+def _comparable(key: Any) -> Any:
+    kind = type(key)
+    if issubclass(kind, tuple | list):
+        return tuple(map(_comparable, key))
+    if kind is frozenset:  # the keywords of a `once_per_process` function
+        return sorted(map(_comparable, key), key=ascii)
+    if issubclass(kind, type):
+        return key.__module__, key.__qualname__
+    return "**" if kind is object else key  # `functools` puts one before the keywords
 
 
 NO_ARGUMENTS: Final = _digest_of_key(())

@@ -7,6 +7,7 @@ the program's source only plain data is compared.
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Collection
 from types import FunctionType
 from typing import Any, Final, NamedTuple
@@ -21,11 +22,11 @@ from agentflow.execution.module_variables.finding import (
 )
 from agentflow.execution.module_variables.import_values import varying_in
 from agentflow.execution.module_variables.plain_data import NONE, NOT_PLAIN, PlainParts, plain_parts, without
-from agentflow.execution.module_variables.program_writes import is_written_by_program, program_mentions
+from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.remembered import remembered_by
 from agentflow.execution.task_context.once_per_process import OncePerProcess, version_here
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.statements import definition_of, writes_in
+from agentflow.introspection.statements import chain_of, definition_of, writes_in
 
 _MAX_ITEMS: Final = 100_000
 
@@ -86,8 +87,7 @@ def check_of(variable: ModuleVariable, search: CodeSearch, *, can_be_sent: bool)
         return SetUpCheck(parts) if parts else None
     if written is None or is_blank(value) or any(_accumulates(fn, variable) for fn in written.writers):
         return None
-    places = ((module_of(fn), fn.__code__.co_qualname.partition(".")[0]) for fn in written.writers)
-    loaders = [ModuleVariable(module, (name,)) for module, name in places if module]
+    loaders = list(filter(None, map(_variable_of, written.writers)))
     parts = _comparable(_parts_of(value), variable, loaders, search.attributes_set_up())
     # A number or a list of words shows by itself whether it differs.
     is_shown_by_parts = can_be_sent and parts == _parts_of(value)
@@ -105,7 +105,9 @@ def _parts_of(value: Any) -> PlainParts:
         values = version.remembered() if version else []
     else:
         return plain_parts(value, _MAX_ITEMS)
-    return {(each.arguments.hex(), *path): digest for each in values for path, digest in each.parts.items()}
+    return {
+        ("#" + each.arguments.hex(), *path): digest for each in values for path, digest in each.parts.items()
+    }
 
 
 def _comparable(
@@ -134,12 +136,25 @@ def _accumulates(fn: FunctionType, variable: ModuleVariable) -> bool:
 
 def _is_chosen(variable: ModuleVariable, written: Written, search: CodeSearch) -> bool:
     """Return whether the program's source writes a variable, other than as a trial call would."""
-    mentions, names = program_mentions(variable.module), {each.name for each in search.written}
-    if any(mentions.writes(fn.__name__) for fn in written.writers):  # as in `get_model().rate = 10`
+    program, names = ProgramWrites(variable.module), {each.name for each in search.written}
+    getters = [getter for fn in written.writers if _returns(fn, variable) and (getter := _variable_of(fn))]
+    if any(map(program.has_statement, getters)):  # as in `get_model().rate = 10`
         return True
     harmless = [
         fn
         for fn in written.writers
         if not Loaders([fn, *search.called], names).may_depend_on_arguments(variable, Written([fn], []))
     ]
-    return is_written_by_program(variable, mentions, harmless)
+    return program.writes(variable, harmless)
+
+
+def _returns(fn: FunctionType, variable: ModuleVariable) -> bool:
+    """Return whether a function returns the value of a variable or an entry of it, and not something computed from that."""
+    nodes = ast.walk(definition) if (definition := definition_of(fn.__code__)) else ()
+    values = [node.value for node in nodes if isinstance(node, ast.Return) and node.value]
+    return any(variable.name in chain_of(value) for value in values if not isinstance(value, ast.Call))
+
+
+def _variable_of(fn: FunctionType) -> ModuleVariable | None:
+    module = module_of(fn)
+    return ModuleVariable(module, tuple(fn.__code__.co_qualname.split("."))) if module else None

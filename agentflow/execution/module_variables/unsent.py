@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -34,13 +34,8 @@ from agentflow.execution.module_variables.finding import (
 )
 from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
 from agentflow.execution.module_variables.plain_data import NOT_PLAIN, entries_of, plain_parts, without
-from agentflow.execution.module_variables.program_writes import (
-    is_written_by_program,
-    is_written_in_modules,
-    program_mentions,
-)
+from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
 from agentflow.introspection.reach import ABSENT, items_of
-from agentflow.introspection.statements import Mentions
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
 
@@ -80,7 +75,7 @@ def changed_variables(
     used = search.new_variables()
     search.follow_memos()
     of_initializer = variables_reached([initializer]) if used else set()
-    mentions = functools.cache(program_mentions)
+    writes_to = functools.cache(ProgramWrites)
     changed = []
     for variable in used:
         value = variable.read()
@@ -90,7 +85,9 @@ def changed_variables(
         if in_file is not UNKNOWN and _digest(in_file) == _digest(value):
             continue
         differs = in_file is not UNKNOWN and variable not in search.written
-        if is_at_home and (required := _as_required(variable, search, mentions, differs=differs)):
+        if is_at_home and (
+            required := _as_required(variable, search, writes_to(variable.module), differs=differs)
+        ):
             changed.append(required)
         elif differs:
             changed.append(ChangedVariable(variable, _digest(value)))
@@ -98,32 +95,33 @@ def changed_variables(
 
 
 def _as_required(
-    variable: ModuleVariable, search: CodeSearch, mentions_of: Callable[[str], Mentions], *, differs: bool
+    variable: ModuleVariable, search: CodeSearch, program: ProgramWrites, *, differs: bool
 ) -> ChangedVariable | None:
     """Describe a variable if it has plain data that the program may have assigned. It `differs` from its `value_in_file`."""
     value = variable.read()
     # The workers get a file as it is, so an edit that the program has not reloaded is meant for them.
     if type(value) is FunctionType or unloaded_edit(vars(sys.modules[variable.module])):
         return None
-    mentions = mentions_of(variable.module)
     if (written := search.written.get(variable)) is not None:
-        loaders = [
-            fn for fn in written.writers if fn not in setters_of(variable, written)
-        ]  # a trial call runs those
-        is_assigned = not is_blank(value) and is_written_by_program(variable, mentions, harmless=loaders)
+        # A trial call runs the loaders.
+        loaders = [fn for fn in written.writers if fn not in setters_of(variable, written)]
+        is_assigned = not is_blank(value) and program.writes(variable, harmless=loaders)
     else:
         # A trial call may have filled a container in a way that the source does not show.
         is_replaced = differs and not isinstance(value, FILLABLE)
-        is_reset = value is None and any(chain[-1] == variable.name for chain in mentions.reset)
-        is_assigned = is_replaced or is_reset or is_written_by_program(variable, mentions)
+        is_reset = value is None and program.resets(variable)
+        may_be_computed = program.has_computed_names and variable.name not in varying_in([variable]).names
+        is_assigned = is_replaced or is_reset or may_be_computed or program.writes(variable)
     if not is_assigned:
         return None
     ignored = search.attributes_set_up()
     if entries_of(value):
-        ignored |= {name for name in varying_in([variable]).names if not mentions.writes(name)}
+        ignored |= {name for name in varying_in([variable]).names if not program.writes_part(name)} - {
+            variable.name
+        }
     if not (digest := _plain_digest(value, ignored)):
         return None
-    if differs and mentions.writes(variable.name) and not is_written_in_modules(variable):
+    if differs and program.has_statement(variable) and not is_written_in_modules(variable):
         raise _refusal(variable, "nothing was submitted")
     return ChangedVariable(variable, digest, is_required=True, ignored=ignored)
 

@@ -1,7 +1,7 @@
 """What a task's code finds around it, and the functions that it can call.
 
 - `current_task`, `once_per_process` and `shell` are for use in tasks.
-- `cleared_memos` repeats the program's `release()` and `cache_clear()` in another process.
+- `cleared_memos` clears in another process the memos that the program has cleared.
 - `initializer` runs the initializer of a cluster, and `initialized_globals` gives tasks the variables that it sets.
 - `caller_settings` applies the program's settings of libraries, with `pandas_options` and `chart_settings`.
 - `copy_writes` warns when calls change the `copied_variables` of their function.

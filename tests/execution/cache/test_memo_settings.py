@@ -1,12 +1,12 @@
 """A result depends on the plain settings of what a memoized helper has returned."""
 
 import itertools
-import sys
 import warnings
 
 import pytest
 from cached import Notebook, cached_tasks
 
+from agentflow.execution.module_variables.plain_data import plain_parts
 from agentflow.introspection.cells import register_cell
 
 PRELUDE = """
@@ -44,6 +44,18 @@ HELPERS = {
         "@functools.cache\ndef get(name): return Settings()",
         "get('a').rate",
         "get('a').rate = 10",
+    ),
+    "a set": ("@functools.cache\ndef get(): return {1, 2}", "max(get())", "get().add(10)"),
+    "a keyword": (
+        "@functools.cache\ndef get(name): return [2]",
+        "get(name='a')[-1]",
+        "get(name='a').append(10)",
+    ),
+    "a name that the calls write elsewhere": (
+        "@functools.cache\ndef get(): return {'rate': 2}\n"
+        "def row():\n own = get().copy()\n own['rate'] += 0\n return own",
+        "row()['rate']",
+        "get()['rate'] = 10",
     ),
     "a loader": ("@af.once_per_process\ndef get(): return Settings()", "get().rate", "get().rate = 10"),
 }
@@ -110,10 +122,9 @@ def test_settings_that_are_edited_before_the_first_run_are_stored_apart(cluster,
     assert prices(cluster, restart(helper, rate)) == (2, 0, [])
 
 
-def test_a_helper_with_arguments_counts_as_edited_if_the_notebook_has_an_edit(cluster, monkeypatch):
+def test_a_helper_with_arguments_counts_as_edited_if_the_notebook_has_an_edit(cluster):
     helper, rate = "@functools.cache\ndef get(name): return {'rate': 2}", "get('a')['rate']"
     names = restart(helper, rate)
-    monkeypatch.setattr(sys.modules["__main__"], "get", names["get"], raising=False)
     assert prices(cluster, run_cell(names, f"{rate} = 10")) == (10, 0, [])
     assert prices(cluster, restart(helper, rate)) == (2, 0, [])
 
@@ -167,8 +178,27 @@ class Service:
 def get(): return Service()
 @functools.cache
 def table(): return {}
-def rate(n): table()[n] = 1; return get().ask()
+@af.once_per_process
+def known(): return {"base": 2}
+def rate(n): table()[n] = 1; memo = known(); memo[n] = 1; return get().ask()
 """
+
+
+def test_arguments_that_are_not_plain_do_not_mix_up_the_values_of_a_helper(cluster):
+    helper = "import re\n@functools.cache\ndef get(pattern): return {'groups': pattern.groups}"
+    rate = "get(re.compile('(a)'))['groups'] * get(re.compile('(a)(b)'))['groups']"
+    for hits in (0, 2):
+        assert prices(cluster, restart(helper, rate)) == (2, hits, [])
+
+
+def test_only_so_much_of_a_helpers_data_is_compared_after_each_call():
+    parts = plain_parts({f"vector {n}": [0.0] * 768 for n in range(200)} | {"rate": 2, "text": "a" * 10**6})
+    assert [path for path, digest in parts.items() if digest] == [
+        ("vector 0",),
+        ("vector 1",),
+        ("vector 2",),
+        ("rate",),
+    ]
 
 
 def test_what_the_calls_count_and_fill_is_no_setting(cluster):

@@ -290,6 +290,8 @@ UNTOUCHED = {
     "a field of a dataclass": "import dataclasses, uuid\n@dataclasses.dataclass\nclass A:\n"
     " id: object = dataclasses.field(default_factory=uuid.uuid4)\nthing = A()",
     "a large array": "import numpy\nthing = numpy.arange(100_000)",
+    "a number among the attributes": "class A: ...\nthing = A()\nvars(thing)[404] = 'missing'",
+    "after a failed import": "try:\n from ..other import thing\nexcept ImportError:\n thing = 1",
 }
 
 
@@ -318,6 +320,14 @@ ASSIGNED = {
         "import types, time\nthing = types.SimpleNamespace(since=time.time() // 1000 * 1000)",
         "settings = config.thing; config.thing.since = time.time()",
     ),
+    "through another name of the module": (
+        "import uuid\nthing = uuid.uuid4()",
+        "def main():\n import config as c\n c.thing = uuid.uuid4()\nmain()",
+    ),
+    "through a parameter": (
+        "import types, time\nthing = types.SimpleNamespace(since=time.time())",
+        "def stamp(settings): settings.since = time.time()\nstamp(config.thing)",
+    ),
     "a temporary folder": (
         "import tempfile\nthing = tempfile.gettempdir() + '/tmp12345678'",
         "holder = tempfile.TemporaryDirectory(); config.thing = holder.name; holder.cleanup()",
@@ -338,6 +348,41 @@ def test_no_value_is_kept_back_for_how_it_looks(project, cluster, source, statem
     project.write(config=f"def show(): return thing\n{source}\ndef use(_): return show()")
     project.run(f"import tempfile, time, uuid\n{statement}")
     assert project.map(cluster, "config.use", [0]) == ([project.get("config.use(0)")], [])
+
+
+@pytest.mark.parametrize(
+    "statement",
+    ["report = {}; report['token'] = config.token", "parts = config.token.split(); parts.append(1)"],
+)
+def test_a_program_that_only_reads_a_random_name_leaves_each_process_its_own(project, cluster, statement):
+    project.write(config="import os\ntoken = os.urandom(8).hex()\ndef use(_): return token").run(statement)
+    assert project.map(cluster, "config.use", [0])[0] != [project.get("config.token")]
+
+
+RETRAINED = """
+    import os, pathlib
+    _model, _is_loaded = None, False
+    def model():
+        global _model, _is_loaded
+        if not _is_loaded:
+            _model, _is_loaded = [int(pathlib.Path(FILE).read_text()), os.urandom(8)], True
+        return _model
+    def reload():
+        global _model, _is_loaded
+        _model = None
+        _is_loaded = False
+        return model()
+    def use(_): return tuple(model())
+"""
+
+
+def test_a_model_that_the_program_has_loaded_again_is_loaded_again_in_a_process(project, cluster, tmp_path):
+    project.write(config=RETRAINED.replace("FILE", repr(str(tmp_path / "weight"))))
+    for weight in (1, 2):
+        (tmp_path / "weight").write_text(str(weight))
+        project.run("config.reload()")
+        (first,), (second,) = (set(project.map(cluster, "config.use")[0]) for _ in range(2))
+        assert (first[0], second) == (weight, first)
 
 
 def test_a_name_from_another_modules_process_id_belongs_to_its_process(project, cluster):
@@ -447,6 +492,10 @@ DIFFERING = {
     "a memoized object": (
         "import functools\n@functools.cache\ndef get(): return {'rate': 2}\ndef use(_): return get()['rate']",
         "config.get()['rate'] = 3",
+    ),
+    "a memoized set": (
+        "import functools\n@functools.cache\ndef get(): return {'the'}\ndef use(_): return len(get())",
+        "config.get().add('a')",
     ),
     "a loader's object": (
         "import agentflow\n@agentflow.once_per_process\ndef get(): return {'rate': 2}\ndef use(_): return get()['rate']",

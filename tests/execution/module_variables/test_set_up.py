@@ -200,6 +200,8 @@ FROM_ARGUMENTS = {
     " return _it[0]",
     "in a second step": "def use(size):\n global _it\n if _it is None:\n  _it = []\n  list.append(_it, load(size))\n"
     " return _it[0]",
+    "after a loader": "def make():\n global _it\n _it = []\n"
+    "def use(size):\n if _it is None:\n  make()\n  list.append(_it, load(size))\n return _it[0]",
     "two branches": "def use(size):\n global _it\n if size == 'small':\n  if _it is None: _it = [2]\n"
     " elif _it is None: _it = [10]\n return _it[0]",
     "two loaders": "def small():\n global _it\n if _it is None: _it = [2]\ndef large():\n global _it\n"
@@ -226,6 +228,8 @@ WITHOUT_ARGUMENTS = {
     "the task itself": "def use(size):\n global _it\n if not size: return 0\n if _it is None: _it = [load('small')]\n"
     " return _it[0] * len(size)",
     "or": "def use(size):\n global _it\n _it = _it or [load('small')]\n return _it[0] * len(size)",
+    "a loader in a branch": "def make():\n global _it\n _it = [2]\n"
+    "def use(size):\n if _it is None: make()\n return _it[0] * len(size)",
     "a default": "def get(size='small'):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
     "def use(size): return get()[0] * len(size)",
     "a global": "SIZE = 'small'\ndef get(size):\n global _it\n if _it is None: _it = [load(size)]\n return _it\n"
@@ -296,9 +300,15 @@ ASSIGNMENTS = {
     "a computed name": "setattr(config, '_RATES'.lower(), {'fee': 10})",
     "a function of the notebook": "raise_fee()",
     "a function of another module": "helpers.raise_fee()",
+    "a method": "next(tuners).apply()",
     "a thread": "thread = config.threading.Thread(target=raise_fee); thread.start(); thread.join()",
 }
-RAISE_FEE = "import config\ndef raise_fee(): config._rates = {'fee': 10}"
+RAISE_FEE = """import config
+def raise_fee(): config._rates = {'fee': 10}
+class Tuner:
+    def apply(self): raise_fee()
+tuners = iter([Tuner()])
+"""
 MAP = "run = cluster.map(config.use, [1]); config.began.wait(60)"
 WAIT = "config.gate.set()\n{0}results = run.result()"
 PROGRAMS = {
@@ -334,6 +344,30 @@ def test_a_reset_and_an_assignment_after_the_run_keep_the_results_stored(pricing
     with pricing.warnings() as texts:
         pricing.run(PROGRAMS[program].replace("STATEMENT", "config.reset()") + "\nconfig.set_fee(10)")
     assert (pricing.get("results"), len(pricing.get("cluster").cache.entries()), texts) == ([2], 1, [])
+
+
+def test_what_a_loop_does_before_and_after_each_run_keeps_the_results_stored(pricing):
+    pricing.run("config.gate.set()")
+    loop = "for n in 1, 2:\n config.reset()\n cluster.map(config.use, [n]).result()\n config.rates()"
+    with pricing.warnings() as texts:
+        pricing.run(loop)
+    assert (len(pricing.get("cluster").cache.entries()), texts) == (2, [])
+
+
+@pytest.mark.filterwarnings("ignore:.*changed after the task was submitted")
+def test_an_assignment_in_the_next_round_of_a_loop_is_not_taken_for_set_up(pricing):
+    loop = """
+        runs = []
+        for rates, use, then in (None, config.use, int), ({'fee': 10}, abs, config.gate.set):
+            config._rates = rates
+            runs.append(cluster.map(use, [1]))
+            config.began.wait(60)
+            then()
+            results = [run.result() for run in runs[: 2 * (len(runs) - 1)]]
+    """
+    pricing.run(loop)
+    assert pricing.get("results") == [[10], [1]]
+    assert "use" not in set(pricing.get("cluster").cache.entries().function)
 
 
 LATER_CELL = """

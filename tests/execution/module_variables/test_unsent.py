@@ -85,6 +85,7 @@ class TestAtHome:
             ("config.DATA = config.BASE / 'new'", "DATA", "nothing was submitted"),
             ("config.LIMITS['low'] = 2", "LIMITS", "nothing was submitted"),
             ("config.LEVEL = 2", "LEVEL", "the function was not called"),
+            ("vars(config).update({'level'.upper(): 2})", "LEVEL", "the function was not called"),
             ("config.STARTED = 5.0", "STARTED", "the function was not called"),
             ("config._model = [2]", "_model", "the function was not called"),
             ("setattr(config, 'data'.upper(), config.BASE)", "DATA", "the function was not called"),
@@ -98,7 +99,14 @@ class TestAtHome:
     @pytest.mark.slow
     @pytest.mark.smoke
     @pytest.mark.parametrize(
-        "statement", ["config.use(0)", "config.LEVEL = 1", "if not config.TOKEN: config.RATE = 3"]
+        "statement",
+        [
+            "config.use(0)",
+            "config.LEVEL = 1",
+            "row = {}; row['TOKEN'] = config.TOKEN",
+            "setattr(config, 'level'.upper(), 1)",
+            "if not config.TOKEN: config.RATE = 3",
+        ],
     )
     def test_what_each_import_makes_or_changes_is_no_reason_to_refuse(self, project, home, statement):
         project.write(config=SOURCE, helpers=HELPERS).run(statement)

@@ -9,7 +9,7 @@ Invariant: a result is stored only if the helper in the process that computed it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -20,12 +20,12 @@ from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.finding import CONSTRUCTORS, functions_named
 from agentflow.execution.module_variables.plain_data import NOT_PLAIN, PlainParts, without
-from agentflow.execution.module_variables.program_writes import program_mentions
+from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.remembered import NO_ARGUMENTS, Remembered
-from agentflow.execution.submission.definitions import functions_called, is_users_function
+from agentflow.execution.submission.definitions import functions_called, functions_in, is_users_function
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_attributes
-from agentflow.introspection.statements import definition_of, mentions_in
+from agentflow.introspection.statements import RESULT, Chain, definition_of, mentions_in
 
 Digests: TypeAlias = dict[bytes, bytes]
 """A digest of the settings in each value that a helper remembers, by that of its arguments."""
@@ -125,25 +125,38 @@ def _is_plain(parts: Mapping[tuple[str, ...], bytes], state: frozenset[str]) -> 
 
 
 def _may_be_edited(helper: Any, parts: PlainParts) -> bool:
-    mentions = program_mentions(helper.__module__)
-    return any(map(mentions.writes, {helper.__name__, *(name for path in parts for name in path)}))
+    names = {helper.__name__, *(name for path in parts for name in path)}
+    return any(map(ProgramWrites(helper.__module__).writes_anywhere, names))
 
 
 def _state_of(helper: Any, functions: Collection[FunctionType]) -> frozenset[str]:
-    """Return the attributes and keys that the calls' own code writes, apart from the helper and constructors."""
+    """Return the attributes and keys that the calls write in the helper's values, apart from the helper and constructors."""
     own = list(filter(is_users_function, functions))
     names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
-    making = functions_called([helper.__wrapped__])
+    making, reached = functions_called([helper.__wrapped__]), functions_in([helper.__wrapped__])
     state: set[str] = set()
     for fn in functions_named(own, names | {"__call__"}):
         if fn in making or fn.__name__ in CONSTRUCTORS:
             continue
-        state.update(assigned_attributes(fn.__code__))
+        is_method_of_value = fn in reached and fn.__code__.co_varnames[:1] == ("self",)
         if definition := definition_of(fn.__code__):
-            state.update(chain[-1] for chain in mentions_in(definition).written if len(chain) > 1)
-            if (helper.__name__,) in {chain[-1:] for chain in mentions_in(definition).written}:
-                state.add(_FILLED)
+            owners = {helper.__name__, "self"} if is_method_of_value else {helper.__name__}
+            state.update(
+                _parts_written(mentions_in(definition).written | mentions_in(definition).reset, owners)
+            )
+        elif is_method_of_value:
+            state.update(assigned_attributes(fn.__code__))
     return frozenset(state)
+
+
+def _parts_written(chains: Collection[Chain], owners: Collection[str]) -> Iterator[str]:
+    for chain in chains:
+        for at in (at for at, name in enumerate(chain) if name in owners):
+            rest = chain[at + 1 :]
+            if rest in ((), (RESULT,)):
+                yield _FILLED
+            elif RESULT not in rest[1:]:  # a method may return a copy
+                yield rest[-1]
 
 
 def _digest_of_client(value: Any) -> bytes:
