@@ -29,7 +29,7 @@ class Remembered(NamedTuple):
     @classmethod
     def of(cls, key: Any, value: Any, first_parts: PlainParts | None = None) -> Remembered:
         """Describe an entry of a helper."""
-        arguments = _digest_of_key(key)
+        arguments = NO_ARGUMENTS if type(key) is tuple and not key else _digest_of_key(key)
         return cls(arguments, value, settings_in(value) if arguments else {}, first_parts)
 
 
