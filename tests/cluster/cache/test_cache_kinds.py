@@ -124,6 +124,10 @@ def check_state_that_is_not_sent(cluster, book, helpers, monkeypatch):
         helpers.RATE = rate
         monkeypatch.setenv("CACHED_RATE", str(rate))
         for task in (helpers.scale, names["attribute"], names["variable"]):
+            if hasattr(cluster, "home") and rate == 5 and task is not names["variable"]:
+                with pytest.raises(af.AgentflowError, match="RATE` has another value in your program"):
+                    cluster.submit(task, 2).result(timeout=120)
+                continue
             run = cluster.submit(task, 2)
             is_right = run.result(timeout=120) == 2 * rate
             assert is_right or rate == 5
