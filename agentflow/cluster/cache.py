@@ -176,8 +176,9 @@ class Cache:
         """Declare the last edit of a function harmless, so that the results from before it are used again.
 
         The edit is all that has changed in its code, helpers, globals, closure, attributes or environment variables since
-        it was last submitted in another state. Arguments and files are still compared, and results that were computed after the edit stay.
-        A logged message names the changes. Call this once: a line that stays in a program also accepts later edits.
+        it was last submitted in another state. Arguments and files are still compared, and results that were computed
+        after the edit stay. A logged message names the changes. Call this once: a line that stays in a program also accepts
+        later edits.
 
         Parameters
         ----------

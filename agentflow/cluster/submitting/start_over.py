@@ -33,7 +33,7 @@ from agentflow.core.scheduling.batch_sizes import batch_sizes_in
 from agentflow.core.scheduling.workflow import call_in
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.accepted_variables import changed_variables
+from agentflow.execution.cache.accepted_variables import unaccepted_changes
 from agentflow.execution.cache.accepting import is_acceptable
 from agentflow.execution.cache.entry_files import Entry, digest_of
 from agentflow.execution.cache.fingerprints.cache_key import function_in
@@ -419,7 +419,7 @@ class _Map:
         keys, task = self._plan.keys, self._tasks[item.at]
         if stale := find_entries(keys, [self._plan.wanted[task]], is_used=False).get(self._plan.wanted[task]):
             # A lost write has had its own warning, and a worker still finds the result if its calls have copies.
-            is_variable = changed_variables(self._folder, stale.entry)
+            is_variable = unaccepted_changes(self._folder, stale.entry)
             advice = self._how_to_accept() if is_variable else f"{cancel} undo that change"
             return _Explanation(stale_reason(keys, stale.entry, has_copies=True), advice)
         call = keys.calls[task]

@@ -38,7 +38,7 @@ def facts_to_check(folder: CacheFolder, entry: Entry) -> Sequence[Fact]:
     return [fact for fact in facts if fact not in changed or _change_of(fact) not in accepted]
 
 
-def changed_variables(folder: CacheFolder, entry: Entry) -> list[VariableChange]:
+def unaccepted_changes(folder: CacheFolder, entry: Entry) -> list[VariableChange]:
     """Return the changes that keep an entry from being used."""
     variables = (fact for fact in facts_to_check(folder, entry) if fact.aspect is VARIABLE)
     return [_change_of(fact) for fact in variables if not holds(fact)]

@@ -17,7 +17,7 @@ from agentflow._util.text import plural, seconds
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.accepted_variables import VariableChange, changed_variables, notes_accepting
+from agentflow.execution.cache.accepted_variables import VariableChange, notes_accepting, unaccepted_changes
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.keys import VERSIONS, CallKey, KeyChecksums, Surveyor
@@ -56,7 +56,7 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
     # If results of the present code have another value, the variable has changed after the code.
     own = history.results_of([new.digest])
     accepted = history.results_of(history.accepted_for(new.digest))
-    changes = next(filter(None, (changed_variables(folder, entry) for entry in [*own, *accepted[:1]])), [])
+    changes = next(filter(None, (unaccepted_changes(folder, entry) for entry in [*own, *accepted[:1]])), [])
     if changes:
         folder.prepare()
         folder.write_all(notes_accepting(folder, changes, [*own, *accepted]), max_bytes)
@@ -73,7 +73,7 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
     if read_note(folder, key := version_key(new.identity, new.in_key), Version) is None:
         notes.append(note(key, fn, new))
     earlier = history.results_of([old.version.digest, *history.accepted_for(old.version.digest)])
-    if earlier and (changes := changed_variables(folder, earlier[0])):
+    if earlier and (changes := unaccepted_changes(folder, earlier[0])):
         notes += notes_accepting(folder, changes, earlier)
     folder.write_all(notes, max_bytes)
     return (

@@ -9,7 +9,7 @@ Invariant: what is not understood, such as a function without source, may depend
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final
 
@@ -86,11 +86,7 @@ class Loaders:
             definition := definition_of(fn.__code__)
         ):
             return False
-        guards = (
-            node
-            for node in ast.walk(definition)
-            if isinstance(node, ast.If) and names_in(node.test) & {*self._written}
-        )
+        guards = self._guards_among(ast.walk(definition))
         for statements in (branch for guard in guards for branch in (guard.body, guard.orelse)):
             branch = ast.Module(statements, [])
             if loaders & names_in(branch) and (varying := self._varying_names(fn)):
@@ -135,11 +131,13 @@ class Loaders:
         if has_test and any(write.chain[-1] in names_in(value) for value in write.values):
             return write.node  # it has its own test, as in `_model = _model or load()`
         around = [node for node in ast.walk(definition) if write.node in ast.walk(node)]
-        guards = (
-            node for node in around if isinstance(node, ast.If) and names_in(node.test) & {*self._written}
-        )
         handlers = (node for node in around if isinstance(node, ast.ExceptHandler))
-        return next(guards, None) or next(handlers, None) or definition
+        return next(self._guards_among(around), None) or next(handlers, None) or definition
+
+    def _guards_among(self, nodes: Iterable[ast.AST]) -> Iterator[ast.If]:
+        """Yield the `if` statements that test a variable of the set-up."""
+        branches = (node for node in nodes if isinstance(node, ast.If))
+        return (node for node in branches if not names_in(node.test).isdisjoint(self._written))
 
 
 def _may_read(fn: FunctionType, name: str) -> bool:

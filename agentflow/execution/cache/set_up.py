@@ -30,14 +30,13 @@ from agentflow.execution.module_variables.finding import (
     ModuleVariable,
     Written,
     as_it_is_now,
-    functions_named,
+    called_among,
     is_blank,
     setters_of,
     variables_written,
 )
 from agentflow.execution.module_variables.program_writes import only_resets
 from agentflow.execution.submission.definitions import functions_in, is_users_function
-from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import ABSENT
 
 
@@ -140,8 +139,7 @@ class SetUp:
         earlier: Mapping[ModuleVariable, Any],
     ) -> None:
         own = list(filter(is_users_function, functions))
-        names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
-        self._called = functions_named(own, names)
+        self._called = called_among(own)
         self._written = variables_written(self._called)
         self._values = {variable: earlier.get(variable, variable.read()) for variable in self._written}
         # A key does not show whether a variable that does not exist yet is read.

@@ -231,6 +231,16 @@ def functions_named(functions: Iterable[FunctionType], names: set[str]) -> list[
     return [fn for fn in functions if is_named(fn, names) or not _is_ordinary(fn.__name__)]
 
 
+def called_among(functions: Iterable[FunctionType], names: Iterable[str] = ()) -> list[FunctionType]:
+    """Return the user's functions among those that a call reaches, without the methods that none of them names.
+
+    The first is the call's own. `names` are further methods that may be called.
+    """
+    own = list(filter(is_users_function, functions))
+    named = {fn.__name__ for fn in own[:1]}.union(names, *(reading_of(fn.__code__).names for fn in own))
+    return functions_named(own, named)
+
+
 def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
     """Return the variables that some code uses, without searching their values for further code."""
     return set(CodeSearch(code).new_variables())

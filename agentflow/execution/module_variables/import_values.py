@@ -57,6 +57,8 @@ _PURE: Final = frozenset(
 )
 """The functions that may be called again to learn a file's value."""
 
+_PURE_MODULES: Final = frozenset({"decimal", "os", "path", "pathlib", "uuid"})
+
 UNKNOWN: Final = object()
 
 _Name: TypeAlias = tuple[str, str]
@@ -94,10 +96,8 @@ def _varying_in(statements: tuple[ast.stmt, ...]) -> Varying:
         node.asname or node.name for node in nodes if isinstance(node, ast.alias) and node.name in _UNIQUE
     }
     is_unique = any(not _called_in(each).isdisjoint(_UNIQUE | renamed) for each in statements)
-    sources, pairs = (
-        _UNIQUE | _CLOCKS | renamed,
-        [pair for each in statements for pair in _named_values(each)],
-    )
+    sources = _UNIQUE | _CLOCKS | renamed
+    pairs = [pair for each in statements for pair in _named_values(each)]
     varying = {name for name, value in pairs if not _called_in(value).isdisjoint(sources)}
     while new := {name for name, value in pairs if name not in varying and names_in(value) & varying}:
         varying |= new
@@ -151,29 +151,23 @@ def _value_in(tree: ast.AST, variable: ModuleVariable) -> Any:
 def _evaluated(module: str, statements: list[ast.stmt], tree: ast.AST, depth: int = 8) -> Any:
     """Return the value of the only statement that binds a name, if that is a simple assignment which always runs."""
     match statements:
-        case [ast.Assign(targets=[ast.Name()], value=value) | ast.AnnAssign(value=ast.expr() as value)] if (
-            depth
-        ):
-            if (
-                _is_conditional(statements[0], tree)
-                or not _called_in(value) <= _PURE
-                or "environ" in names_in(value)
-            ):
-                return UNKNOWN
+        case [ast.Assign(targets=[ast.Name()], value=value) | ast.AnnAssign(value=ast.expr() as value)]:
+            is_pure = _called_in(value) <= _PURE and "environ" not in names_in(value)
         case _:
             return UNKNOWN
+    if not (depth and is_pure) or _is_conditional(statements[0], tree):
+        return UNKNOWN
     namespace = vars(sys.modules[module])
     inputs = {"__file__": namespace["__file__"]}
     for name in {node.id for node in ast.walk(value) if isinstance(node, ast.Name)}:
-        own = _bindings_of(module, name)
-        is_library = all(isinstance(each, ast.Import | ast.ImportFrom) for each in own) and not _imported_by(
-            module, name
-        )
-        if own and is_library and (name in _PURE or name in ("os", "pathlib", "decimal", "uuid", "path")):
+        if not (own := _bindings_of(module, name)):  # it is built in, or is `__file__`
+            continue
+        is_imported_name = all(isinstance(each, ast.Import | ast.ImportFrom) for each in own)
+        if is_imported_name and name in _PURE | _PURE_MODULES and not _imported_by(module, name):
             inputs[name] = namespace.get(name)
-        elif own and (found := _evaluated(module, own, tree, depth - 1)) is not UNKNOWN:
+        elif (found := _evaluated(module, own, tree, depth - 1)) is not UNKNOWN:
             inputs[name] = found
-        elif own:
+        else:
             return UNKNOWN
     try:
         return eval(compile(ast.Expression(value), namespace["__file__"], "eval"), inputs)

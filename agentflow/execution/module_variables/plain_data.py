@@ -33,6 +33,9 @@ MAX_ITEMS: Final = 1000
 A cache compares settings after each call, which must be cheap also for a helper that returns data.
 """
 
+MAX_ITEMS_PER_RUN: Final = 100_000
+"""The limit for a comparison that is not repeated after each call."""
+
 _CHARACTERS_PER_ITEM: Final = 100
 _MAX_ENTRIES: Final = 256
 _MAX_PARTS: Final = 2048
@@ -73,9 +76,10 @@ def plain_parts(value: Any, max_items: int = MAX_ITEMS) -> PlainParts:
     return parts
 
 
-def without(parts: PlainParts, names: Collection[str]) -> PlainParts:
-    """Leave out the parts to which one of these names leads."""
-    return {path: digest for path, digest in parts.items() if not any(name in names for name in path)}
+def plain_without(parts: PlainParts, names: Collection[str]) -> PlainParts:
+    """Return the parts that are plain, and to which none of these names leads."""
+    plain = (pair for pair in parts.items() if pair[1] != NOT_PLAIN)
+    return {path: digest for path, digest in plain if not any(name in names for name in path)}
 
 
 def is_record(value: Any) -> bool:

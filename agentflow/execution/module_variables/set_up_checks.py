@@ -21,14 +21,19 @@ from agentflow.execution.module_variables.finding import (
     module_of,
 )
 from agentflow.execution.module_variables.import_values import varying_in
-from agentflow.execution.module_variables.plain_data import NONE, NOT_PLAIN, PlainParts, plain_parts, without
+from agentflow.execution.module_variables.plain_data import (
+    MAX_ITEMS_PER_RUN,
+    NONE,
+    NOT_PLAIN,
+    PlainParts,
+    plain_parts,
+    plain_without,
+)
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.remembered import remembered_by
 from agentflow.execution.task_context.once_per_process import OncePerProcess, version_here
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.statements import chain_of, definition_of, writes_in
-
-_MAX_ITEMS: Final = 100_000
 
 _REMEDY: Final = "af.Cluster(initializer=...), or run the calls on threads"
 
@@ -88,9 +93,10 @@ def check_of(variable: ModuleVariable, search: CodeSearch, *, can_be_sent: bool)
     if written is None or is_blank(value) or any(_accumulates(fn, variable) for fn in written.writers):
         return None
     loaders = list(filter(None, map(_variable_of, written.writers)))
-    parts = _comparable(_parts_of(value), variable, loaders, search.attributes_set_up())
+    all_parts = _parts_of(value)
+    parts = _comparable(all_parts, variable, loaders, search.attributes_set_up())
     # A number or a list of words shows by itself whether it differs.
-    is_shown_by_parts = can_be_sent and parts == _parts_of(value)
+    is_shown_by_parts = can_be_sent and parts == all_parts
     is_chosen = _is_chosen(variable, written, search)
     if not (parts or is_chosen):
         return None
@@ -104,7 +110,7 @@ def _parts_of(value: Any) -> PlainParts:
         version = version_here(*value._identity())
         values = version.remembered() if version else []
     else:
-        return plain_parts(value, _MAX_ITEMS)
+        return plain_parts(value, MAX_ITEMS_PER_RUN)
     return {
         ("#" + each.arguments.hex(), *path): digest for each in values for path, digest in each.parts.items()
     }
@@ -122,10 +128,8 @@ def _comparable(
         is_constant = name in varying.constants if has_varying else name not in varying.names
         return is_constant and not any(each.startswith("_") for each in path)
 
-    plain = {
-        path: digest for path, digest in without(parts, state).items() if digest not in (NONE, NOT_PLAIN)
-    }
-    return {path: digest for path, digest in plain.items() if is_comparable(path)}
+    plain = plain_without(parts, state)
+    return {path: digest for path, digest in plain.items() if digest != NONE and is_comparable(path)}
 
 
 def _accumulates(fn: FunctionType, variable: ModuleVariable) -> bool:

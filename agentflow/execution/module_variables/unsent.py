@@ -33,13 +33,16 @@ from agentflow.execution.module_variables.finding import (
     variables_reached,
 )
 from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
-from agentflow.execution.module_variables.plain_data import NOT_PLAIN, entries_of, plain_parts, without
+from agentflow.execution.module_variables.plain_data import (
+    MAX_ITEMS_PER_RUN,
+    entries_of,
+    plain_parts,
+    plain_without,
+)
 from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
 from agentflow.introspection.reach import ABSENT, items_of
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
-
-_MAX_ITEMS: Final = 100_000
 
 _REMEDY: Final = "Pass the value as an argument, or set it in an initializer="
 
@@ -116,9 +119,8 @@ def _as_required(
         return None
     ignored = search.attributes_set_up()
     if entries_of(value):
-        ignored |= {name for name in varying_in([variable]).names if not program.writes_part(name)} - {
-            variable.name
-        }
+        made_anew = varying_in([variable]).names - {variable.name}
+        ignored |= {name for name in made_anew if not program.writes_part(name)}
     if not (digest := _plain_digest(value, ignored)):
         return None
     if differs and program.has_statement(variable) and not is_written_in_modules(variable):
@@ -159,7 +161,5 @@ def _digest(value: Any) -> bytes:
 
 def _plain_digest(value: Any, ignored: Collection[str]) -> bytes:
     """Return the digest of the plain data in a value, or empty bytes if it has none."""
-    parts = [
-        pair for pair in without(plain_parts(value, _MAX_ITEMS), ignored).items() if pair[1] != NOT_PLAIN
-    ]
-    return digest_of(sorted(parts)) if parts else b""
+    parts = plain_without(plain_parts(value, MAX_ITEMS_PER_RUN), ignored)
+    return digest_of(sorted(parts.items())) if parts else b""

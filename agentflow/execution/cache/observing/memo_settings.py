@@ -9,7 +9,7 @@ Invariant: a result is stored only if the helper in the process that computed it
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -18,12 +18,11 @@ from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.value_hash import Budget
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.module_variables.finding import CONSTRUCTORS, functions_named
-from agentflow.execution.module_variables.plain_data import NOT_PLAIN, PlainParts, without
+from agentflow.execution.module_variables.finding import CONSTRUCTORS, called_among
+from agentflow.execution.module_variables.plain_data import PlainParts, plain_without
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.remembered import NO_ARGUMENTS, Remembered
-from agentflow.execution.submission.definitions import functions_called, functions_in, is_users_function
-from agentflow.introspection.code_reading import reading_of
+from agentflow.execution.submission.definitions import functions_called, functions_in
 from agentflow.introspection.global_names import assigned_attributes
 from agentflow.introspection.statements import RESULT, Chain, definition_of, mentions_in
 
@@ -67,8 +66,8 @@ class MemoSettings(NamedTuple):
 
     def digest_of(self, parts: PlainParts) -> bytes:
         """Return the digest of the settings among some parts."""
-        kept = {} if _FILLED in self.state else without(parts, self.state)
-        return digest_of(sorted(pair for pair in kept.items() if pair[1] != NOT_PLAIN))
+        kept = {} if _FILLED in self.state else plain_without(parts, self.state)
+        return digest_of(sorted(kept.items()))
 
     def check(self, values: Sequence[Remembered], made: Digests, *, is_shared: bool) -> Digests | None:
         """Return None if a helper has other settings after a call than its key stands for, and else those to be noted.
@@ -115,13 +114,10 @@ def settings_of(
             settings.edited[each.arguments] = digest
     code = getattr(helper.__wrapped__, "__code__", None)
     has_one_value = code is not None and not (code.co_argcount or code.co_kwonlyargcount) and len(values) == 1
-    is_whole = has_one_value and bool(settings.edited) and _is_plain(values[0].parts, settings.state)
+    is_plain = has_one_value and plain_without(values[0].parts, settings.state) == values[0].parts
+    is_whole = is_plain and bool(settings.edited)
     clients = [digest for each in values if has_unobserved and (digest := _digest_of_client(each.value))]
     return settings._replace(is_whole=is_whole, clients=digest_of(sorted(clients)) if clients else b"")
-
-
-def _is_plain(parts: Mapping[tuple[str, ...], bytes], state: frozenset[str]) -> bool:
-    return all(digest != NOT_PLAIN and state.isdisjoint(path) for path, digest in parts.items())
 
 
 def _may_be_edited(helper: Any, parts: PlainParts) -> bool:
@@ -131,19 +127,16 @@ def _may_be_edited(helper: Any, parts: PlainParts) -> bool:
 
 def _state_of(helper: Any, functions: Collection[FunctionType]) -> frozenset[str]:
     """Return the attributes and keys that the calls write in the helper's values, apart from the helper and constructors."""
-    own = list(filter(is_users_function, functions))
-    names = {fn.__name__ for fn in own[:1]}.union(*(reading_of(fn.__code__).names for fn in own))
     making, reached = functions_called([helper.__wrapped__]), functions_in([helper.__wrapped__])
     state: set[str] = set()
-    for fn in functions_named(own, names | {"__call__"}):
+    for fn in called_among(functions, ["__call__"]):
         if fn in making or fn.__name__ in CONSTRUCTORS:
             continue
         is_method_of_value = fn in reached and fn.__code__.co_varnames[:1] == ("self",)
         if definition := definition_of(fn.__code__):
             owners = {helper.__name__, "self"} if is_method_of_value else {helper.__name__}
-            state.update(
-                _parts_written(mentions_in(definition).written | mentions_in(definition).reset, owners)
-            )
+            mentions = mentions_in(definition)
+            state.update(_parts_written(mentions.written | mentions.reset, owners))
         elif is_method_of_value:
             state.update(assigned_attributes(fn.__code__))
     return frozenset(state)
