@@ -14,14 +14,16 @@ import _thread
 import contextlib
 import ctypes
 import functools
+import gc
 import inspect
 import sys
 import threading
-from types import FrameType
+from collections.abc import Coroutine, Iterator
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
 from typing import Any, Final, Protocol
 
 from agentflow._util.system.forks import in_children
-from agentflow._util.system.garbage import gc_paused
+from agentflow._util.system.garbage import gc_kept_paused
 from agentflow.core.custom_nodes.callback_guard import Interrupt
 
 _RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
@@ -111,7 +113,7 @@ in_children(WATCHDOG._forget)
 
 def _no_collection() -> contextlib.AbstractContextManager[None]:
     """Keep allocations from triggering a garbage collection, which they do before Python 3.12."""
-    return gc_paused() if sys.version_info < (3, 12) else contextlib.nullcontext()
+    return gc_kept_paused() if sys.version_info < (3, 12) else contextlib.nullcontext()
 
 
 def thread_ids() -> set[int]:
@@ -127,14 +129,48 @@ def innermost_frame(thread: int) -> FrameType | None:
 
 
 def stack_of(thread: int) -> list[FrameType]:
-    """Return the frames of another thread, the outermost first."""
-    stack = []
+    """Return the frames of a thread, the outermost first.
+
+    Do not put the frames of the calling thread into a local variable. That cycle would keep all their variables alive.
+    """
     with _no_collection():
-        frame = innermost_frame(thread)
-        while frame is not None:
-            stack.append(frame)
-            frame = frame.f_back
+        return _stack_from(sys._current_frames().get(thread))
+
+
+def all_stacks() -> dict[int, list[FrameType]]:
+    """Return `stack_of` each thread."""
+    with _no_collection():
+        return {thread: _stack_from(frame) for thread, frame in sys._current_frames().items()}
+
+
+def _stack_from(frame: FrameType | None) -> list[FrameType]:
+    stack = []
+    while frame is not None:
+        stack.append(frame)
+        frame = frame.f_back
     return stack[::-1]
+
+
+def stack_of_coroutine(coroutine: Coroutine[Any, Any, Any]) -> list[FrameType]:
+    """Return the frames of a coroutine and of what it awaits, up to a future. Another thread may be running it."""
+    with _no_collection():
+        return list(_awaiting(coroutine))
+
+
+def _awaiting(awaited: Any) -> Iterator[FrameType]:
+    while True:
+        if type(awaited).__name__ in ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper"):
+            awaited = gc.get_referents(awaited)[0]  # these have no attribute for what they wrap
+        if isinstance(awaited, CoroutineType):
+            frame, awaited = awaited.cr_frame, awaited.cr_await
+        elif isinstance(awaited, AsyncGeneratorType):
+            frame, awaited = awaited.ag_frame, awaited.ag_await
+        elif isinstance(awaited, GeneratorType):
+            frame, awaited = awaited.gi_frame, awaited.gi_yieldfrom
+        else:
+            return
+        if frame is not None:
+            yield frame
 
 
 def variables_in(frame: FrameType) -> dict[str, Any]:

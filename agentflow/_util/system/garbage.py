@@ -6,17 +6,23 @@ import functools
 import gc
 import math
 import os
+import threading
 import time
 import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from agentflow._util.system.forks import free_in_children
+
 GARBAGE_BYTES: Final = 64 << 20
 """This much garbage is worth a full collection."""
 
 PAUSE_FACTOR: Final = 6
 """The next collection waits for this multiple of the time that the last one took."""
+
+_resuming: Final = free_in_children(threading.RLock())
+"""Held to end a pause of the collector, and by the blocks during which none may end."""
 
 
 class CyclicGarbage:
@@ -53,6 +59,9 @@ def gc_paused() -> Iterator[None]:
 
     `gc.disable` could outlast the block: `dask.array` remembers that setting at its import, and restores it after each slice.
 
+    If the blocks of two threads overlap, the pause ends with the one that began it, so that busy threads cannot put off
+    every collection.
+
     Examples
     --------
     >>> with gc_paused():
@@ -67,7 +76,22 @@ def gc_paused() -> Iterator[None]:
         yield
     finally:
         if threshold:
-            gc.set_threshold(threshold)
+            with _resuming:
+                gc.set_threshold(threshold)
+
+
+@contextmanager
+def gc_kept_paused() -> Iterator[None]:
+    """Pause automatic garbage collection for the whole of a brief block. Other threads wait to end their own pauses.
+
+    Examples
+    --------
+    >>> with gc_kept_paused():
+    ...     gc.get_threshold()[0]
+    0
+    """
+    with _resuming, gc_paused():
+        yield
 
 
 class CollectionWatcher:

@@ -13,10 +13,8 @@ import ast
 import functools
 import itertools
 import math
-import sys
-import traceback
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.errors.user_code import is_users
@@ -27,6 +25,7 @@ from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.cells import current_shell
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.statements import Chain, Mentions, mentions_in, tree_of, writes_in
+from agentflow.runtime.watchdog import all_stacks
 
 _WRITING_ANYTHING: Final = frozenset({"exec", "setattr"})
 
@@ -109,17 +108,15 @@ class ProgramPosition:
         return any(each is function for each in self._passed().called)
 
     def _stacks_now(self) -> _Stacks:
-        innermost, stacks = sys._current_frames(), {}
-        for thread, top in innermost.items():
-            frames = [pair for pair in traceback.walk_stack(top) if is_users(pair[0].f_code.co_filename)]
-            places = [
-                _Place(frame.f_code, line or 0, frame.f_lasti, frame.f_globals)
-                for frame, line in reversed(frames)
-            ]
-            if places := [place for place in places if place.code not in self._own]:
-                stacks[thread] = places
-        innermost.clear()  # this frame is among them, and the cycle would keep the variables of all the others alive
-        return stacks
+        places = {thread: self._places_in(stack) for thread, stack in all_stacks().items()}
+        return {thread: stack for thread, stack in places.items() if stack}
+
+    def _places_in(self, stack: list[FrameType]) -> list[_Place]:
+        return [
+            _Place(frame.f_code, frame.f_lineno or 0, frame.f_lasti, frame.f_globals)
+            for frame in stack
+            if is_users(frame.f_code.co_filename) and frame.f_code not in self._own
+        ]
 
     def _passed(self, *, has_repeated: bool = False) -> _Passed:
         now, cells = self._stacks_now(), _cells_run()[self._cells :]

@@ -12,15 +12,15 @@ reading any of its results raises. `watched_variables` says which variables coun
 
 from __future__ import annotations
 
-import sys
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator, Sequence
-from types import CoroutineType, FrameType, FunctionType
+from collections.abc import Callable, Coroutine, Sequence
+from types import FrameType, FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.execution.submission.watched_variables import Binding, Place, Variable
 from agentflow.ids import AttemptId
+from agentflow.runtime.watchdog import stack_of, stack_of_coroutine
 
 _WARNING: Final = (
     "`{name}` was assigned while calls of {fn}() were waiting. They read the new value, so the run's results are mixed. "
@@ -91,30 +91,15 @@ class Assignments:
 
     def _expose_running_calls(self, identity: tuple[Any, ...]) -> None:
         """Find the calls that have yet to read a place. Those that read it when they began have the right value."""
-        innermost = sys._current_frames()
         for function, runner, exposed_to in list(self.running.values()):
             for variable in function.variables:
                 is_affected = variable.place.identity() == identity and variable.is_mistake
-                if (
-                    is_affected
-                    and variable.is_ahead_of(_frames_of(runner, innermost))
-                    and variable.has_changed()
-                ):
+                if is_affected and variable.is_ahead_of(_frames_of(runner)) and variable.has_changed():
                     exposed_to.append(variable)
-        innermost.clear()  # this frame is among them, and the cycle would keep the variables of all the others alive
 
 
-def _frames_of(runner: Any, innermost: dict[int, FrameType]) -> Iterator[FrameType]:
-    """Yield the frames of a thread, or of a coroutine and those that it awaits."""
-    if isinstance(runner, int):
-        frame = innermost.get(runner)
-        while frame is not None:
-            yield frame
-            frame = frame.f_back
-    while isinstance(runner, CoroutineType):
-        if frame := runner.cr_frame:
-            yield frame
-        runner = runner.cr_await
+def _frames_of(runner: int | Coroutine[Any, Any, Any]) -> list[FrameType]:
+    return stack_of(runner) if isinstance(runner, int) else stack_of_coroutine(runner)
 
 
 class AssignmentWatch:
