@@ -82,9 +82,9 @@ class Loaders:
     def _finishes_with_arguments(self, fn: FunctionType, written: Written) -> bool:
         """Return whether a function uses its arguments in a branch that has a loader called, as to configure the model."""
         loaders = {each.__name__ for each in written.assigners}
-        if loaders.isdisjoint(reading_of(fn.__code__).names) or not (
-            definition := definition_of(fn.__code__)
-        ):
+        if loaders.isdisjoint(reading_of(fn.__code__).names):
+            return False
+        if (definition := definition_of(fn.__code__)) is None:
             return False
         guards = self._guards_among(ast.walk(definition))
         for statements in (branch for guard in guards for branch in (guard.body, guard.orelse)):

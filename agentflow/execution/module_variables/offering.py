@@ -182,9 +182,8 @@ class ModuleOffers:
                 new.checks = old.checks if found.is_complete else {}
             else:
                 new.has_changed = True
-                new.resets += (
-                    is_set_up and not old.is_blank and ProgramWrites(variable.module).resets(variable)
-                )
+                if is_set_up and not old.is_blank and ProgramWrites(variable.module).resets(variable):
+                    new.resets += 1
                 # Only now is it known that a process lacks the value, which is then worth any time.
                 if found.obstacle == TOO_LARGE and not is_set_up:
                     new.obstacle = ""

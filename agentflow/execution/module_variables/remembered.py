@@ -87,9 +87,9 @@ def _search(module: weakref.ref[Any], _size: int, name: str) -> list[weakref.ref
 def _digest_of_key(key: Any) -> bytes:
     """Return the digest of some arguments, or empty bytes if they are not plain, so that two might have the same."""
     parts = plain_parts(_comparable(key))
-    return (
-        b"" if NOT_PLAIN in parts.values() else hashlib.sha256(ascii(sorted(parts.items())).encode()).digest()
-    )
+    if NOT_PLAIN in parts.values():
+        return b""
+    return hashlib.sha256(ascii(sorted(parts.items())).encode()).digest()
 
 
 def _comparable(key: Any) -> Any:

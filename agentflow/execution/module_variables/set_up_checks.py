@@ -92,7 +92,7 @@ def check_of(variable: ModuleVariable, search: CodeSearch, *, can_be_sent: bool)
         return SetUpCheck(parts) if parts else None
     if written is None or is_blank(value) or any(_accumulates(fn, variable) for fn in written.writers):
         return None
-    loaders = list(filter(None, map(_variable_of, written.writers)))
+    loaders = list(filter(None, map(_variable_named_after, written.writers)))
     all_parts = _parts_of(value)
     parts = _comparable(all_parts, variable, loaders, search.attributes_set_up())
     # A number or a list of words shows by itself whether it differs.
@@ -141,7 +141,9 @@ def _accumulates(fn: FunctionType, variable: ModuleVariable) -> bool:
 def _is_chosen(variable: ModuleVariable, written: Written, search: CodeSearch) -> bool:
     """Return whether the program's source writes a variable, other than as a trial call would."""
     program, names = ProgramWrites(variable.module), {each.name for each in search.written}
-    getters = [getter for fn in written.writers if _returns(fn, variable) and (getter := _variable_of(fn))]
+    getters = [
+        getter for fn in written.writers if _returns(fn, variable) and (getter := _variable_named_after(fn))
+    ]
     if any(map(program.has_statement, getters)):  # as in `get_model().rate = 10`
         return True
     harmless = [
@@ -159,6 +161,7 @@ def _returns(fn: FunctionType, variable: ModuleVariable) -> bool:
     return any(variable.name in chain_of(value) for value in values if not isinstance(value, ast.Call))
 
 
-def _variable_of(fn: FunctionType) -> ModuleVariable | None:
+def _variable_named_after(fn: FunctionType) -> ModuleVariable | None:
+    """Return the variable that a function's `def` has bound. It may hold a decorator's wrapper."""
     module = module_of(fn)
     return ModuleVariable(module, tuple(fn.__code__.co_qualname.split("."))) if module else None
