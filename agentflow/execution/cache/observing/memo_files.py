@@ -19,6 +19,7 @@ from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, curren
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 
 _files: Final[dict[str, dict[tuple[Aspect, str], Fact | None]]] = {}
+_forgetting: Final = free_in_children(threading.RLock())
 
 
 def files_of_memo(name: str) -> dict[tuple[Aspect, str], Fact | None]:
@@ -36,8 +37,10 @@ def outdated_in(name: str) -> list[tuple[Aspect, str]]:
 
 def forget_outdated(name: str) -> None:
     """Drop the changed inputs of a helper whose cache is empty. It need not read them again."""
-    for key in outdated_in(name):
-        files_of_memo(name).pop(key, None)
+    # Without the lock, another call could drop an input and read it again, and this one would drop the new record.
+    with _forgetting:
+        for key in outdated_in(name):
+            files_of_memo(name).pop(key, None)
 
 
 class Loads:
