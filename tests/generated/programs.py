@@ -3,6 +3,7 @@
 import random
 
 from copy_scenes import copy_scenes
+from input_scenes import input_scenes
 from scenes import MOVING_SCENES, SCENES, SHARED_SCENES, competing_tasks, talking_tasks
 from thresholds import ALLOWANCE, FREE_MOVES, THRESHOLDS
 from writer import Writer, listed
@@ -52,6 +53,7 @@ def write_program(seed, on):
         session += talking_tasks(w)
     first_opening = opening(w)
     session += copy_scenes(w, seed)
+    session += input_scenes(on, seed)
     if seed % 3 == 1:
         session += competing_tasks(seed)
     steps += [first_opening, *session]

@@ -14,6 +14,7 @@ A seed fixes a program, but not its timing. A program that fails is shrunk and p
 To cover a feature, add a scene to scenes.py, or a trait or an option to writer.py, and give it its meaning as a plain
 loop in sequential.py. List a new threshold in thresholds.py. The checks are in probes.py, journal.py, accounting.py and interpreter.py.
 For the identity of objects and writes to globals, add a scene to copy_scenes.py. Its checks are in copy_probes.py.
+For an input that a function's own code does not show, add a row to input_scenes.py.
 For what an item in a batch may do, add a trait to map_programs.py. Its model is map_model.py, and its checks are in map_probes.py.
 """
 

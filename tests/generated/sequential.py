@@ -9,6 +9,7 @@ import concurrent.futures
 import contextlib
 import copy
 import dataclasses
+import functools
 import inspect
 import io
 import pathlib
@@ -57,6 +58,12 @@ class Results(dict):
     def __init__(self, outcomes, required):
         super().__init__(copy.deepcopy(outcomes))
         self.required = self.keys() & required
+
+
+def once_per_process(function):
+    loader = functools.cache(function)
+    loader.release = loader.cache_clear
+    return loader
 
 
 def current_task():
