@@ -203,8 +203,6 @@ class Checks(NamedTuple):
     ambient: list[Ambient]
     hints: Sequence[Hints]
     is_cached: bool = True
-    may_opt_out: bool = False
-    """Whether it is observed only because `reuse=` may follow, so that `cache=False` would save that time."""
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.

@@ -95,8 +95,7 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Chec
             found[attempt] = shared[key]
         elif table.hints and (hints := table.hints_at(at)):
             if (key := id(hints)) not in shared:
-                may_opt_out = table.hints.may_opt_out and not table.cache
-                shared[key] = Checks([], hints, is_cached=False, may_opt_out=may_opt_out)
+                shared[key] = Checks([], hints, is_cached=False)
             found[attempt] = shared[key]
     return found
 

@@ -16,9 +16,6 @@ SLOW_COPY_SECS: Final = 5e-4
 NOTABLE_WAIT_SECS: Final = 1e-3
 """Shorter waits for a core occur on any machine, and would give every run an entry."""
 
-NOTABLE_OBSERVING_SHARE: Final = 0.1
-"""Observing that takes less of a batch's CPU time is not worth a message."""
-
 MAX_RUNS: Final = 256
 
 
@@ -35,8 +32,6 @@ class Losses(msgspec.Struct, frozen=True, array_like=True, gc=False):
         What needed the turn, and what would not; see `TurnShare`.
     core_wait_secs : float
         The time spent waiting for a core; see `core_waits`.
-    observing_secs : float
-        The CPU time for noting the files of calls for a later `reuse=`, in the batches of which that took a notable share.
     """
 
     copy_secs: float = 0.0
@@ -44,7 +39,6 @@ class Losses(msgspec.Struct, frozen=True, array_like=True, gc=False):
     turn_use: str = ""
     turn_remedy: str = ""
     core_wait_secs: float = 0.0
-    observing_secs: float = 0.0
 
     def __add__(self, other: Losses) -> Losses:
         return Losses(
@@ -53,7 +47,6 @@ class Losses(msgspec.Struct, frozen=True, array_like=True, gc=False):
             self.turn_use or other.turn_use,
             self.turn_remedy or other.turn_remedy,
             self.core_wait_secs + other.core_wait_secs,
-            self.observing_secs + other.observing_secs,
         )
 
 

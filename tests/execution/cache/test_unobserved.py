@@ -3,7 +3,6 @@
 import calendar
 import functools
 import importlib
-import os
 import sys
 from pathlib import Path
 
@@ -274,35 +273,3 @@ def test_a_check_still_finds_a_violation_in_code_that_only_computes(sim):
         assert run.check().outcome == "violated"
     finally:
         calendar.setfirstweekday(calendar.MONDAY)
-
-
-# --- The advice of `run.explain()` ------------------------------------------------------------------------------
-
-
-def count_missing(folder):
-    return sum(not os.path.exists(f"{folder}/{number}.png") for number in range(1_000))
-
-
-@functools.cache
-def label():
-    return "missing"
-
-
-def label_missing(folder):
-    return label(), count_missing(folder)
-
-
-def observing_secs(cluster, fn, folder, **options):
-    run = cluster.map(fn, [str(folder)] * 3, **options).wait(SOON)
-    return cluster._backend.telemetry().losses(run.id).observing_secs
-
-
-@pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
-def test_the_time_of_observing_is_reported_only_where_cache_false_would_save_it(executor, tmp_path):
-    with af.Cluster(masters=1, workers=1, executor=executor) as cluster:
-        observing_secs(cluster, count_missing, tmp_path)  # the first calls also apply the patches
-        assert observing_secs(cluster, count_missing, tmp_path) > 0
-        assert observing_secs(cluster, count_missing, tmp_path, cache=False) == 0
-        assert observing_secs(cluster, label_missing, tmp_path) == 0
-    with af.Cluster(masters=1, workers=1, executor=executor, cache=tmp_path / "cache") as cluster:
-        assert observing_secs(cluster, count_missing, tmp_path) == 0

@@ -210,8 +210,6 @@ def test_overhead_is_named_instead_of_the_gil_and_the_slots_that_it_occupies():
     assert "chunksize=1000 would" in tiny.explanation
     copying = measured(100, 0.1, 0.1, waits=Reason.GIL, losses=Losses(copy_secs=8))
     assert copying.verdict.bottleneck == "copying"
-    observing = measured(100, 0.1, 0.1, waits=Reason.GIL, losses=Losses(observing_secs=8))
-    assert (observing.verdict.bottleneck, "cache=False" in observing.explanation) == ("observing", True)
     turns = measured(160, 1.6, 0, lanes=16, losses=Losses(0, 240, "uses pyplot", "Figure()"))
     assert "Writing Figure() would" in turns.explanation
 

@@ -36,7 +36,6 @@ from agentflow.execution.cache.observing.paths import is_file_name, is_within, l
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.execution.submission.joint_calls import items_and_constants
-from agentflow.executors.base import THREAD_TIME
 from agentflow.introspection.clock import word_for_now
 
 
@@ -197,8 +196,6 @@ class Observation:
         The latest uses of files, which `files` has yet to take over.
     program : str
         The name of the first program that the user's code has started, or "".
-    secs : float
-        Most of the CPU time that observing has taken, unless the call `is_cached`.
     """
 
     # Most calls leave these as they are.
@@ -224,7 +221,6 @@ class Observation:
         self.is_cached = is_cached
         self.is_open = True
         self.journal: Journal = {}
-        self.secs = 0.0
         self._call = call
         if batch is None:
             batch = self._own_batch = BatchObserver()
@@ -309,7 +305,6 @@ class Observation:
         """Run a hook, without observing the hook itself."""
         if not self.is_open:  # its findings are being made, or a thread has outlived the call
             return None
-        began = None if self.is_cached else THREAD_TIME()
         token = listener.set(None)
         try:
             return hook(self, *args, **kwargs)
@@ -318,8 +313,6 @@ class Observation:
             return None
         finally:
             listener.reset(token)
-            if began is not None:
-                self.secs += THREAD_TIME() - began
 
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
@@ -340,13 +333,9 @@ class Observation:
         try:
             if self.is_cached:
                 return self._conclude(value)
-            # Reading the CPU clock would take longer than ending such a call.
             if len(self.journal) <= FEW_USES and (pending := self._pending_facts()) is not None:
                 return Findings(pending, self.uncacheable_reason or PATCHES.uncacheable_reason)
-            began = THREAD_TIME()
-            findings = self._conclude(value)
-            self.secs += THREAD_TIME() - began
-            return findings
+            return self._conclude(value)
         except Exception as error:
             return Findings(uncacheable_reason=_unobserved(error))
         finally:

@@ -17,7 +17,6 @@ class Observer(Protocol):
 
     is_cached: bool
     journal: Journal
-    secs: float
     uncacheable_reason: str
     has_chart: bool
     declares_files: bool

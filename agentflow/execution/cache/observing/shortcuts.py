@@ -10,7 +10,6 @@ import os
 from os import fstat
 from pathlib import PurePath
 from stat import S_ISLNK, S_ISREG
-from time import perf_counter
 from typing import Any, Final
 
 from agentflow.execution.cache.observing.callers import caller
@@ -90,7 +89,6 @@ def call_stat(
 
 def _key_of(observer: Observer, use: Use | None, args: tuple[Any, ...]) -> tuple[Use, str, bytes] | None:
     """Return the journal's key for a use, by default that of `os.stat`. Return None if it needs the hook."""
-    began = perf_counter()
     try:
         name = args[0]
         if type(name) is not str and isinstance(name, _PATH_OBJECTS):
@@ -101,8 +99,6 @@ def _key_of(observer: Observer, use: Use | None, args: tuple[Any, ...]) -> tuple
         use = use or use_of_stat(stack)
         if use is None or stack.memos or stack.is_bookkeeping or len(observer.journal) >= MAX_ENTRIES:
             return None
-        # A system call may wait for the GIL, so only the time until here is sure to be CPU time.
-        observer.secs += perf_counter() - began
         return use, name, folder_for(name)
     except Exception:  # the hook meets it again, and keeps the result from being used
         return None

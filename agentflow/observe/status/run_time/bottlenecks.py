@@ -78,7 +78,7 @@ def bottlenecks(run: Measures) -> Iterator[Bottleneck]:
     yield from _limits(run)
     yield from _retries(run)
     yield from _start(run)
-    overheads = [*_tiny_calls(run), *_copying(run), *_observing(run), *_turns(run)]
+    overheads = [*_tiny_calls(run), *_copying(run), *_turns(run)]
     yield from overheads
     # Overhead fills the slots, holds the GIL and stretches some calls, so the other rules would report its symptoms.
     if not any(each.saved_secs > run.secs / 2 for each in overheads):
@@ -251,14 +251,6 @@ def _copying(run: Measures) -> Iterator[Bottleneck]:
             "cluster.map(lambda item: f(item, data), items)"
         )
         yield Bottleneck("copying", saved, fact, remedy)
-
-
-def _observing(run: Measures) -> Iterator[Bottleneck]:
-    if saved := _saved_by_computing_less(run, run.setting.losses.observing_secs):
-        fact = f"Recording the calls' files for a later reuse= took at least {seconds(saved)}"
-        yield Bottleneck(
-            "observing", saved, fact, "If you will not reuse the results, cache=False would save that"
-        )
 
 
 def _saved_by_computing_less(run: Measures, cpu_secs: float) -> float:
