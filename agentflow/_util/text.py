@@ -111,6 +111,12 @@ def plural(count: int, noun: str, irregular: str = "") -> str:
     return f"{count:,} {noun if count == 1 else irregular or noun + 's'}"
 
 
+def some_of(names: Sequence[str]) -> str:
+    """Name the first few of these, and count the others."""
+    first = ", ".join(map(repr, names[:3]))
+    return f"{first} and {len(names) - 3:,} more" if len(names) > 3 else first
+
+
 def a_kind(value: object) -> str:
     """Return the name of a value's type with its article.
 

@@ -274,8 +274,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             else:
                 self.told_to_end = backend.site.stopped
         runs.initializer = setup
-        if opened is not None:
-            runs.use_cache(opened)
+        runs.cache = opened
         super().__init__(backend, commands, runs)
         self._autoscalers: dict[str, Adaptive] = {}
         self._schedules: list[Schedule] = []
@@ -288,7 +287,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             if max_workers is not None and home is not None:
                 _check_slots(backend, max_tasks)
             if opened is not None:
-                runs.observe()
+                runs.start_caching()
             # Not only at `close`: earlier programs may have been killed, or left their runs unfinished.
             runs.prune()
             report_activity(backend, runs.registry)

@@ -272,7 +272,7 @@ class VirtualTasks:
         call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
         table = self._runner.table_in_memory(order)
         is_observed = table is not None and bool(checks_of([order], table))
-        with PATCHES.held(is_cached=False) if is_observed else contextlib.nullcontext():
+        with PATCHES.held() if is_observed else contextlib.nullcontext():
             done = perform(call, clock=lambda: self._driver.now)
         return CallOutcome(done.value, done.error, started, finished)
 

@@ -88,6 +88,12 @@ class Notebook:
         return cluster
 
 
+def observing(cluster):
+    """Return a cluster that observes the files of its calls from now on, as it does after its first `reuse=`."""
+    cluster._runs.start_caching()
+    return cluster
+
+
 def cached_tasks(run) -> list[str]:
     """Return the tasks of a run that came from the cache."""
     tasks = run.wait().frames.tasks()

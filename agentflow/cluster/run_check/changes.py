@@ -12,9 +12,8 @@ from agentflow.errors import AgentflowError
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.lookup import find_entries
 from agentflow.execution.cache.observing.facts import Fact, describe_change
-from agentflow.execution.cache.run_facts import findings_of, needs_observation
-from agentflow.execution.cache.serving import checks_of
-from agentflow.execution.cache.unchanged import has_same_code, marks_of
+from agentflow.execution.cache.run_facts import ComputingTasks, findings_of, was_observed
+from agentflow.execution.cache.unchanged import has_same_code
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.submission.arguments import unwrapped
 from agentflow.execution.submission.definitions import definitions_in, edited_names
@@ -49,7 +48,7 @@ class Changes:
         """Return the first change that concerns a task."""
         what = self._of_inputs(task) or self._of_settings(task) or self._of_files(task)
         change = Change(what) if what else self._of_code(task)
-        if not change.what and self._has_unknown_files(task):
+        if change.is_certain and not change.what and self._has_unknown_files(task):
             return Change(is_certain=False, has_unknown_files=True)
         return change
 
@@ -85,24 +84,22 @@ class Changes:
         return tuple(fact for each in found.values() for fact in each.entry.facts or ())
 
     def _has_unknown_files(self, task: int) -> bool:
-        """Return whether a call may have used files, and was not observed because of `cache=False`."""
-        survey = self._survey
-        if not self._has_opted_out(task) or checks_of([survey.order_of(task)], survey.table_of(task)):
+        """Return whether a call may have used files, of which there is no record."""
+        run, survey = self._run, self._survey
+        order, table = survey.order_of(task), survey.table_of(task)
+        name = ParsedId(table.name_at(order.call)).without_expander
+        if survey.is_cached(task) or was_observed(run.backend.calls.objects, run.key, table.hints, name):
             return False
-        return self._may_use_files
-
-    def _has_opted_out(self, task: int) -> bool:
-        """Return whether a task has `cache=False`, or a task that has returned its workflow."""
-        order, maker = self._survey.order_of(task), self._survey.maker_of(task)
-        if order.base + order.call in self._survey.state.uncached:
-            return True
-        return maker is not None and self._has_opted_out(maker)
+        if order.payload == run.key:
+            return name not in self._computing
+        # A returned workflow is not a part of the submitted one, but the task that made it reaches its functions.
+        maker = survey.maker_of(task)
+        return maker is None or self._has_unknown_files(maker)
 
     @functools.cached_property
-    def _may_use_files(self) -> bool:
-        """Whether the run would have been observed without `cache=False`."""
-        marks_of(self._run.flow, fingerprinter := Fingerprinter())
-        return needs_observation(self._run.flow, fingerprinter)
+    def _computing(self) -> ComputingTasks:
+        initializer = self._survey.table_of(0).settings.initializer
+        return ComputingTasks(self._run.flow, self._fingerprinter, initializer)
 
     def _of_code(self, task: int) -> Change:
         run = self._run

@@ -89,8 +89,8 @@ _UNRECORDED: Final = (
     "If it has not, the run's result is wrong."
 )
 _UNOBSERVED: Final = (
-    "Its files were not recorded because of cache=False, so the check cannot tell whether one has changed since the call. "
-    "If none has, the run's result is wrong. To find out, submit the work without cache=False, and check that run."
+    "It may use files, which were not recorded, so the check cannot tell whether one has changed since the call. "
+    "If none has, the run's result is wrong. To find out, submit the work to a cluster with cache=, and check that run."
 )
 _OTHER_ITEM: Final = "With batch_size=, the cause may also be another item of the list, or its length."
 _EARLIER_BATCH: Final = "The batch that it was computed in is not recorded, so check the new run too."

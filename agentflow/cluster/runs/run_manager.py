@@ -2,25 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import contextvars
 import functools
 import logging
 import math
-import secrets
 import threading
+import warnings
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from types import FunctionType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
 from agentflow._util.live_handles import has_handles
 from agentflow._util.system.garbage import CollectionWatcher
+from agentflow._util.text import some_of
 from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
-from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.freed import call_here, freed_error, restore, with_restored
 from agentflow.cluster.freeing.freed_sources import restore_sources
@@ -38,14 +39,11 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.draws import Draws
 from agentflow.cluster.submitting.handle_checks import check_handles
-from agentflow.cluster.submitting.reuse import Reusable, reusable, some_of, tables_of
 from agentflow.cluster.submitting.revision import revise
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
 from agentflow.cluster.submitting.stale_tasks import earlier_runs, stale_inputs, with_failed_dependents
-from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
-    FIRST_CACHED,
     CancelRun,
     ClientCommand,
     ForgetRun,
@@ -64,7 +62,6 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
-from agentflow.core.task_ids import expander_id
 from agentflow.errors import (
     AgentflowError,
     InvalidConfig,
@@ -74,22 +71,10 @@ from agentflow.errors import (
     StorageFailed,
     Unknown,
 )
+from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.keys import KeyMaker, Repeats
-from agentflow.execution.cache.observing.observation import PATCHES
-from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
-from agentflow.execution.cache.program_position import note_submission
-from agentflow.execution.cache.reused_items import ReusedItems
-from agentflow.execution.cache.run_facts import (
-    RunHints,
-    hints_for_workers,
-    hints_of_flow,
-    needs_observation,
-    unobserved_tasks,
-)
 from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
-from agentflow.execution.cache.unstored import warn_of_no_cache
-from agentflow.execution.cache.values import CachedValue, is_evicted, loaded, put_hit
+from agentflow.execution.cache.values import is_evicted, loaded
 from agentflow.execution.engines.future_arguments import future_types
 from agentflow.execution.engines.table_futures import mark_futures
 from agentflow.execution.module_variables.unsent import changed_variables
@@ -97,6 +82,7 @@ from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
 from agentflow.execution.submission.definitions import definitions_of, functions_in
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
@@ -114,6 +100,13 @@ from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
 from agentflow.observe.tables.rows import Source
 from agentflow.serialization.memo_tokens import cleared_here
+from agentflow.task_output.task_warnings import NotCached
+
+if TYPE_CHECKING:
+    from agentflow.cluster.cache import Cache
+    from agentflow.cluster.submitting.caching import Caching, Existing
+    from agentflow.cluster.submitting.reuse import EarlierRun
+    from agentflow.execution.cache.plan import Plan
 
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
@@ -175,7 +168,9 @@ class RunManager:
         """Deletes them if the caller of `forget` has stopped waiting."""
         self.cache: Cache | None = None
         self.initializer: Initializer | None = None
-        self._key_maker: KeyMaker | None = None
+        self._caching: Caching | None = None
+        """It exists once the cluster has a cache or has been given `reuse=`. Only then are files observed."""
+        self._starting_caching = threading.Lock()
         self._unreadable: set[AttemptId] = set()
         """The values that could not be loaded from the cache."""
         self._collections: CollectionWatcher | None = None
@@ -215,14 +210,13 @@ class RunManager:
         part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
         `ClusterAPI.submit` documents the other parameters.
         """
-        note_submission()
+        if reuse is not None:
+            self._check_reused(reuse)
+            self.start_caching()
         spans = spans_here() if self.is_traced else None
         settings = self.settings_for_tasks(settings)
-        plan = None
-        if self._key_maker is not None:
-            plan = plan_flow(self._key_maker, flow, settings, repeats)
-            if reuse is None and not (repeats and repeats.has_committed):
-                report_start_over(flow, plan, self.cluster)
+        caching = self._caching
+        plan = None if caching is None else caching.plan(flow, settings, repeats, has_reuse=reuse is not None)
         request = _Request(
             flow=flow,
             timeout=timeout,
@@ -230,8 +224,9 @@ class RunManager:
             reuse=reuse,
             settings=settings,
             tick=tick,
+            caching=caching,
             plan=plan,
-            observes=is_reusable and repeats is None,
+            is_reusable=is_reusable and repeats is None,
             failing=None
             if repeats is None
             else self._failing.setdefault(repeats, FailingJob(has_parts=True)),
@@ -261,16 +256,15 @@ class RunManager:
         flow.first_item = first_item
         return self.submit(flow, key, repeats=repeats)
 
-    def use_cache(self, cache: Cache) -> None:
-        """Make all further runs use a cache."""
-        self.cache = cache
-        self._key_maker = key_maker_of(cache)
+    def start_caching(self) -> None:
+        """Have all further runs observed, and use the `cache` if there is one. The first call imports what that needs."""
+        from agentflow.cluster.submitting.caching import Caching
 
-    def observe(self) -> None:
-        """Prepare for observed calls. A cache keeps their hooks in place until `abandon_all`."""
-        # A simulation is never closed, so it has them only during each call.
-        if self.cache is not None and not (self.backend.closed or self.backend.moves_time):
-            PATCHES.hold(self)
+        with self._starting_caching:
+            self._caching = caching = self._caching or Caching(self.cluster, self.cache)
+        # A simulation is never closed, so it has the hooks only during each submission and each call.
+        if not (self.backend.closed or self.backend.moves_time):
+            caching.hold_hooks()
         if self.retention is not None:
             self.retention.has_facts = True
 
@@ -288,7 +282,7 @@ class RunManager:
         command, table = self._compile(request, key, code, found, traceparent)
         # This warning comes before the others, so that it also appears if the placement is refused.
         if flow.asks_for_cache and self.cache is None and request.reuse is None:
-            warn_of_no_cache()
+            _warn_of_no_cache()
         refuse_lost_writes(table.calls)
         command = self._choose_placements(command, table)
         if table.placements or self.backend.sends_functions():
@@ -305,11 +299,11 @@ class RunManager:
         progress.cleared = table.settings.cleared
         progress.watch = watch
         progress.failing = request.failing
-        if request.plan is not None:
-            progress.cache_hits = {attempt: hit.receipt.created for attempt, hit in found.hits.items()}
+        if found.existing is not None:
+            progress.cache_hits = found.existing.times_of_hits()
 
         try:
-            return self._send(request, run, command, table, found.hits, is_new_key=is_new_key)
+            return self._send(request, run, command, table, found.existing, is_new_key=is_new_key)
         except Refused as error:
             if not hasattr(error, "freed"):
                 raise
@@ -329,32 +323,27 @@ class RunManager:
     # --- Submitting: finding results ------------------------------------------------------------------------
 
     def _read_code(self, request: _Request) -> _Code:
-        """Read a workflow's code. Every run needs this, because any run may later be passed as `reuse=`."""
-        flow = request.flow
-        has_reuse = request.reuse is not None
-        fingerprinter = Fingerprinter(is_thorough=has_reuse)
-        marks = marks_of(flow, fingerprinter)
-        unobserved = unobserved_tasks(flow, fingerprinter, has_cache=request.plan is not None)
-        has_other_calls = len(unobserved) < len(calls_in(flow))
-        is_observed = request.observes and has_other_calls and needs_observation(flow, fingerprinter)
-        if is_observed:
-            self.observe()
-        hints = hints_of_flow(flow, fingerprinter) if is_observed or has_reuse else None
-        functions = functions_in(filter(callable, fingerprinter.hashed_code()))
-        return _Code(marks, functions, hints, unobserved)
+        """Read a workflow's code. Every run needs this, because any run may later be retried or passed as `reuse=`."""
+        fingerprinter = Fingerprinter(is_thorough=request.reuse is not None)
+        with contextlib.nullcontext() if request.caching is None else request.caching.hooks():
+            marks = marks_of(request.flow, fingerprinter)
+        return _Code(marks, functions_in(filter(callable, fingerprinter.hashed_code())), fingerprinter)
 
     def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
         """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
-        reused = Reusable()
-        if request.reuse is not None:
-            reused = self._reusable(request, request.reuse, code)
-        taken = dict(reused.tasks)
-
-        hits: dict[AttemptId, CachedValue] = {}
-        if request.plan is not None and request.plan.hits:
-            cached = _new_attempts(request.plan.hits)
-            hits = {attempt: request.plan.hits[task] for task, attempt in cached.items()}
-            taken.update(cached)
+        existing = None
+        if request.caching is not None:
+            existing = request.caching.find(
+                request.flow,
+                request.settings,
+                request.keep,
+                plan=request.plan,
+                earlier=None if request.reuse is None else self._earlier_run(request.reuse, request.timeout),
+                marks=code.marks,
+                fingerprinter=code.fingerprinter,
+                is_reusable=request.is_reusable,
+            )
+        taken = {} if existing is None else dict(existing.taken)
 
         sources = self._sources_of(request.flow)
         for source, _ in sources.values():
@@ -365,7 +354,7 @@ class RunManager:
             self.wait_for_tables(source_id)
         if sources:
             taken.update(restore_sources(sources))
-        return _FoundResults(taken=taken, reused=reused, hits=hits, sources=sources, at_risk=at_risk)
+        return _FoundResults(taken=taken, existing=existing, sources=sources, at_risk=at_risk)
 
     def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
         """Return the run and the task for each of a workflow's placeholders."""
@@ -377,25 +366,24 @@ class RunManager:
             sources[name] = run, run.position[output.task]
         return sources
 
-    def _reusable(self, request: _Request, run: Run, code: _Code) -> Reusable:
-        """Return the results of an earlier run that the workflow can take over."""
+    def _check_reused(self, run: Run) -> None:
+        """Raise unless the value of `reuse=` is a run of this cluster."""
         if not isinstance(run, Run) or run.id not in self.registry:
             is_run_id = isinstance(run, str) and run in self.all()
             hint = f"; write reuse=cluster.attach({run!r})" if is_run_id else ""
             raise InvalidConfig(f"reuse={run!r} is not a run of this cluster{hint}", field="reuse")
-        progress_of(run).note_outcome_read()
-        if self.why_mixed(progress_of(run)):
-            return Reusable()
+
+    def _earlier_run(self, run: Run, timeout: float | None) -> EarlierRun | None:
+        """Return what `reuse=` needs to know of a run, or None if its results are known to be wrong."""
+        from agentflow.cluster.submitting.reuse import EarlierRun, tables_of
+
+        progress = progress_of(run)
+        progress.note_outcome_read()
+        if self.why_mixed(progress):
+            return None
         kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
-        tables = self._read_current(
-            run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), request.timeout
-        )
-        hits = None if request.plan is None else request.plan.hits
-        settings = self.settings_for_tasks()
-        assert code.hints is not None
-        return reusable(
-            request.flow, code.marks, code.hints, progress_of(run), kept, tables, hits, request.keep, settings
-        )
+        tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
+        return EarlierRun(progress, kept, tables)
 
     # --- Submitting: compiling ------------------------------------------------------------------------------
 
@@ -415,22 +403,13 @@ class RunManager:
         # On threads alone a task can use the future itself, as it would in a plain loop.
         if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
             mark_futures(table)
-        if items := found.reused.items:
-            table.reused = ReusedItems({table.position[expander_id(task)]: items[task] for task in items})
-        if request.plan is not None:
-            table.cache = request.plan.keys
-            # A result reaches the cache only if it is stored.
-            rules = msgspec.structs.replace(command.rules, may_consume=False, task_secs=TASK_SECS)
-            command = msgspec.structs.replace(command, rules=rules)
-        if found.reused.freed:
-            freed = tuple(table.position[task] for task in found.reused.freed)
-            command = msgspec.structs.replace(command, freed=freed)
+        if found.existing is not None:
+            command = found.existing.add_to(command, table)
         if found.at_risk:
             presumed_stored = tuple(table.position[name] for name in found.at_risk if name not in found.taken)
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         table.about = (request.flow, code.marks)
         table.traceparent = traceparent
-        table.hints = code.hints and hints_for_workers(request.flow, code.hints, code.unobserved)
         return self._finalize(command, request.tick), table
 
     def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
@@ -474,7 +453,7 @@ class RunManager:
         """Return the watch for the mistakes that show only while the calls run."""
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None
-        is_users_submission = request.observes and request.tick is None
+        is_users_submission = request.is_reusable and request.tick is None
         return self._shared_globals.watch(command, table, code.functions, may_fail=is_users_submission)
 
     # --- Submitting: sending --------------------------------------------------------------------------------
@@ -485,7 +464,7 @@ class RunManager:
         run: Run,
         command: SubmitRun,
         table: CallTable,
-        hits: Mapping[AttemptId, CachedValue],
+        existing: Existing | None,
         *,
         is_new_key: bool,
     ) -> Run:
@@ -502,7 +481,8 @@ class RunManager:
                 objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
                 if table.hints:
                     objects.put(("facts", key), True)
-            submission.cached_bytes = sum(put_hit(objects, attempt, hit) for attempt, hit in hits.items())
+            if existing is not None:
+                submission.cached_bytes = existing.store_hits(objects)
         except StorageFailed as error:
             error.add_note(f"{request.flow.name!r} was not submitted")
             raise
@@ -873,7 +853,8 @@ class RunManager:
 
     def abandon_all(self) -> None:
         """End every unfinished run with `Closed`, because no more updates will arrive."""
-        PATCHES.release(self)
+        if self._caching is not None:
+            self._caching.close()
         self._deleter.close()
         if self.retention is not None:
             self.retention.reclaimer.close()
@@ -951,10 +932,12 @@ class _Request(NamedTuple):
     reuse: Run | None
     settings: CallerSettings
     tick: Tick | None
+    caching: Caching | None
+    """That of the cluster when the submission began."""
     plan: Plan | None
     """The cache's keys and hits, if the cluster has a cache."""
-    observes: bool
-    """Whether calls that may use files are observed, so that a later `reuse=` can tell whether those have changed."""
+    is_reusable: bool
+    """Whether the user gets the run, and so may pass it as `reuse=`."""
     failing: FailingJob | None
     """That of the job of which it is a part."""
 
@@ -966,10 +949,8 @@ class _Code(NamedTuple):
     """The hashes by which `reuse=` and `retry` recognize unchanged code."""
     functions: list[FunctionType]
     """The user's functions as they were submitted, by which a later redefinition is recognized."""
-    hints: RunHints | None
-    """What the calls may read, such as files or a clock. Only a run that is observed or has `reuse=` needs them."""
-    unobserved: Collection[TaskId]
-    """The tasks that are not observed whatever they read, because they have `cache=False`."""
+    fingerprinter: Fingerprinter
+    """What has taken the marks."""
 
 
 class _FoundResults(NamedTuple):
@@ -977,10 +958,8 @@ class _FoundResults(NamedTuple):
 
     taken: dict[TaskId, AttemptId]
     """The tasks that start with a value: reused ones, hits in the cache, and placeholders whose values were restored."""
-    reused: Reusable
-    """What it takes over from the run in `reuse=`."""
-    hits: dict[AttemptId, CachedValue]
-    """The values from the cache, by the attempts under which they will be stored."""
+    existing: Existing | None
+    """What the cache and `reuse=` have found, if the cluster uses either."""
     sources: dict[TaskId, tuple[RunProgress, int]]
     """For each placeholder, the other run and the position of the task in it."""
     at_risk: list[TaskId]
@@ -1091,9 +1070,13 @@ def _is_freed_or_final(run: RunProgress, at: int) -> bool:
         return run.done or at in run.released
 
 
-def _new_attempts(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:
-    """Give tasks attempt ids of their own. They start at random, because programs that share a cluster each choose some."""
-    return {task: at for at, task in enumerate(tasks, FIRST_CACHED + secrets.randbits(61))}
+def _warn_of_no_cache() -> None:
+    """Warn of an explicit `cache=True` that nothing can honour."""
+    warnings.warn(
+        "cache=True has no effect, because this cluster has no cache; af.Cluster(cache='folder') has one",
+        NotCached,
+        stacklevel=level_of_caller(),
+    )
 
 
 def _report_repeats(run: RunProgress, repeated: set[int]) -> None:

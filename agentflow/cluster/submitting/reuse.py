@@ -1,6 +1,7 @@
 """Decides which results of an earlier run `submit(flow, reuse=run)` can take over.
 
-A value is reused only if its task would certainly compute it again. In doubt, the task runs. If a freed value has to be
+A value is reused only if its task would certainly compute it again. In doubt, the task runs. So of a run that was
+not observed, only the results of tasks that are known to only compute are reused. If a freed value has to be
 computed again, nothing that was derived from it is reused.
 
 So some unchanged tasks run again. An object that fills a cache when it is used has changed since the earlier submission,
@@ -17,20 +18,27 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.graph_search import reachable
 from agentflow._util.live_handles import USES_HANDLE, has_handles
+from agentflow._util.text import some_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.handle_checks import handle_in
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.task_options import ids_of
-from agentflow.core.task_ids import ParsedId, expander_id, item_id
+from agentflow.core.task_ids import expander_id, item_id
 from agentflow.errors import ObjectLost, Unpicklable
 from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.observing.observation import Findings, clock_reason
 from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.execution.cache.reused_items import item_keys
-from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
+from agentflow.execution.cache.run_facts import (
+    ComputingTasks,
+    RunHints,
+    findings_of,
+    keep_findings,
+    was_observed,
+)
 from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_computed_again
 from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.submission.compile import CallTable, Keep, kept_tasks
@@ -42,8 +50,10 @@ _log = logging.getLogger("agentflow")
 ITEMS_BYTES: Final = 64 << 20
 """The items of a dynamic map are compared if together they are no larger."""
 
-_UNOBSERVED: Final = "it may use files, and the earlier run has no record of them"
-_OPTED_OUT: Final = "it had cache=False in the earlier run"
+_UNOBSERVED: Final = (
+    "it may use files, and the earlier run has no record of them. A cluster records files from its first reuse= on, or "
+    "from the start if it has cache="
+)
 _LACKED_SET_UP: Final = "calls of the earlier run lacked what the initializer has set up"
 
 
@@ -58,14 +68,19 @@ class RunTables(NamedTuple):
         For each task that returned a workflow, the attempts of that call and of the workflow's tasks, at any depth.
     with_effects : set
         Those of these tasks in whose workflows a task has `cache=False`.
-    uncached : set
-        The tasks and dynamic maps that have `cache=False` themselves.
     """
 
     sizes: Mapping[AttemptId, int] = {}
     inner: Mapping[TaskId, list[AttemptId]] = {}
     with_effects: Collection[TaskId] = ()
-    uncached: Collection[TaskId] = ()
+
+
+class EarlierRun(NamedTuple):
+    """The run in `reuse=`, the attempts of the values that it still has, and its tables."""
+
+    progress: RunProgress
+    made: Mapping[TaskId, AttemptId]
+    tables: RunTables
 
 
 class Reusable(NamedTuple):
@@ -83,17 +98,17 @@ def reusable(
     flow: Workflow,
     marks: CodeMarks,
     hints: RunHints,
-    run: RunProgress,
-    made: Mapping[TaskId, AttemptId],
-    tables: RunTables,
+    computing: ComputingTasks,
+    earlier_run: EarlierRun,
     hits: Mapping[TaskId, CachedValue] | None,
     keep: Keep,
     settings: CallerSettings,
 ) -> Reusable:
-    """Return those of an earlier run's stored values, `made`, that the tasks of `flow` would compute again.
+    """Return those of an earlier run's stored values that the tasks of `flow` would compute again.
 
     `hits` are the results of `flow` in the cache, if the cluster has one.
     """
+    run, made, tables = earlier_run
     objects, payload = run.backend.calls.objects, ("payload", run.key)
     if not made or payload not in objects:
         return Reusable()
@@ -107,33 +122,29 @@ def reusable(
     same = unchanged(
         run.flow, flow, was=run.marks, now=marks, call_of=call_of, reasons=rerun_reasons, maps=maps
     )
-    results = _Results(run, made, tables, is_observed=("facts", run.key) in objects)
+    results = _Results(run, made, tables)
 
     # No fingerprint covers the globals that an initializer sets in another process.
     is_given_handle = settings.initializer and has_handles() and handle_in(settings.initializer.call)
-    # A call that only computes may get an object that reads files, so the whole workflow counts.
-    may_use_files = hints.needs_observation
 
     def holds(task: TaskId, earlier: TaskId) -> bool:
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
         call, counterpart = flow.calls[task], maps.get(task) or same[task]
-        if counterpart in tables.uncached and may_use_files:  # they were not observed
-            if flow.tasks[task].cache:
-                rerun_reasons[task] = _OPTED_OUT
-            return False
         reason = (
             USES_HANDLE if is_given_handle else clock_reason(call.fn, call.args, call.kwargs, hints.of(task))
         )
         if not reason and _lacked_set_up(table, counterpart):
             reason = _LACKED_SET_UP
         if not reason:
-            findings = results.findings(
-                earlier, may_use_files=any(hint.may_use_files for hint in hints.of(task))
-            )
-            if not findings.uncacheable_reason:
+            is_observed = was_observed(objects, run.key, table.hints, counterpart)
+            findings = results.findings(earlier, is_observed=is_observed)
+            if findings is None and task in computing:
+                return True
+            if findings is not None and not findings.uncacheable_reason:
                 return not describe_change(findings.facts)
-            reason = findings.uncacheable_reason
-        if classify(reason).kind is not ReasonKind.INTENDED:
+            reason = _UNOBSERVED if findings is None else findings.uncacheable_reason
+        # A map with `cache=False` is meant to run again.
+        if flow.tasks[task].cache and classify(reason).kind is not ReasonKind.INTENDED:
             rerun_reasons[task] = reason
         return False
 
@@ -181,9 +192,9 @@ def reusable(
             dict.fromkeys([*found.tasks, *found.items], f"the earlier run had other settings ({kind})")
         )
         return Reusable()
-    warn_computed_again(
-        {task: reason for task, reason in rerun_reasons.items() if same.get(task, task) in made}
-    )
+    unused = [(task, reason) for task, reason in rerun_reasons.items() if same.get(task, task) in made]
+    # The warning gives only the first reason, and a missing record has a remedy for all tasks.
+    warn_computed_again(dict(sorted(unused, key=lambda pair: pair[1] != _UNOBSERVED)))
     if again := [task for task in completed if task in repeated]:
         _log.warning(
             "%s has freed results that are needed. They are computed again, with everything derived from them: %s. "
@@ -198,12 +209,6 @@ def _lacked_set_up(table: CallTable, task: TaskId) -> bool:
     """Return whether calls of a task's function lacked what the initializer has set up."""
     placement = table.placement_at(table.call_position(task)) if task in table.position else None
     return placement is not None and placement.lacks_set_up
-
-
-def some_of(tasks: Sequence[TaskId]) -> str:
-    """Name the first few of these tasks, and count the others."""
-    names = ", ".join(map(repr, tasks[:3]))
-    return f"{names} and {len(tasks) - 3:,} more" if len(tasks) > 3 else names
 
 
 def _repeated(flow: Workflow, completed: set[TaskId], gone: set[TaskId], keep: Keep) -> set[TaskId]:
@@ -233,18 +238,13 @@ def _inputs_of(flow: Workflow, task: TaskId) -> list[TaskId]:
 class _Results:
     """The stored values of an earlier run, whose attempts are `made`. The submitting thread owns it."""
 
-    def __init__(
-        self, run: RunProgress, made: Mapping[TaskId, AttemptId], tables: RunTables, *, is_observed: bool
-    ) -> None:
-        self._run, self._made, self._tables, self._is_observed = run, made, tables, is_observed
+    def __init__(self, run: RunProgress, made: Mapping[TaskId, AttemptId], tables: RunTables) -> None:
+        self._run, self._made, self._tables = run, made, tables
         self._objects = run.backend.calls.objects
 
-    def findings(self, task: TaskId, *, may_use_files: bool) -> Findings:
-        """Return what was observed of the call that made a task's result."""
-        attempt, unknown = (
-            self._run.attempts[self._run.position[task]],
-            Findings(uncacheable_reason=_UNOBSERVED * may_use_files),
-        )
+    def findings(self, task: TaskId, *, is_observed: bool) -> Findings | None:
+        """Return what was observed of the call that made a task's result, or None if there is no record."""
+        attempt = self._run.attempts[self._run.position[task]]
         if attempt < 0:  # it was skipped
             return Findings()
         try:
@@ -256,13 +256,13 @@ class _Results:
                 keep_findings(self._objects, attempt, Findings(facts, reason))
             found = findings_of(self._objects, attempt)
         except ObjectLost:
-            return Findings(uncacheable_reason=_UNOBSERVED)
+            return None
         if found is not None:
             return found
         receipt = receipt_of(self._objects, attempt)
         # The findings of a freed value may be gone with it, and those of a cached one are in its entry.
-        is_complete = self._is_observed and task in self._made and not (receipt and receipt.is_hit)
-        return Findings() if is_complete else unknown
+        is_complete = is_observed and task in self._made and not (receipt and receipt.is_hit)
+        return Findings() if is_complete else None
 
     def of_items(self, task: TaskId, holds: Callable[[TaskId], bool]) -> tuple[dict[bytes, AttemptId], bool]:
         """Return the valid results of a dynamic map by the keys of their items, and whether that is all of them."""
@@ -319,8 +319,7 @@ def tables_of(run: RunState | None) -> RunTables:
             if task in run.uncached:
                 with_effects.add(run.ids[outer])
             outer = caller_of.get(outer)
-    uncached = {ParsedId(run.ids[task]).without_expander for task in run.uncached}
-    return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects, uncached)
+    return RunTables({row.attempt: row.bytes for row in history}, inner, with_effects)
 
 
 def _callers(run: RunState) -> dict[int, int]:

@@ -13,7 +13,8 @@ from agentflow.core.nodes.messages import Order
 from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.files import File
-from agentflow.execution.cache.keys import Repeats, combine_digests
+from agentflow.execution.cache.keys import combine_digests
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore
 

@@ -1,34 +1,35 @@
 """The facts of results that are not in a cache, by which `reuse=` knows whether their files or memoized helpers have changed.
 
-Any run may be reused later, so its calls are observed like cached ones, unless its code is understood to only compute, or they
-have `cache=False`. The findings of an attempt lie in the object store beside its value, and only if there are any.
+A cluster that has a cache, or has been given `reuse=`, observes the calls of a run unless all are known to only compute. The
+findings of an attempt lie in the object store beside its value, and only if there are any.
 
 Invariant: findings are stored before their value, and deleted after it. Backups leave them out, so their absence means
-"no files" only while the store has the run's own entry, `("facts", key)`, and never for a task with `cache=False`.
+"no files" only while the store has the run's own entry, `("facts", key)`; see `was_observed`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 from typing import Any, Final
 
 import msgspec
 
 from agentflow._util.graph_search import reachable
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
-from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
-from agentflow.execution.cache.fingerprints.cache_key import function_in
+from agentflow.core.scheduling.workflow import calls_in
+from agentflow.execution.cache.fingerprints.argument_strings import WITHOUT_CODE
+from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import installed_name
-from agentflow.execution.cache.observing.held_readers import reader_in
-from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names, names_in
+from agentflow.execution.cache.observing.computing import only_computes, parts_of_installed
+from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.cache.observing.patches import hooked_natives
 from agentflow.execution.cache.survey import memos_in
-from agentflow.execution.cache.unchanged import marks_of
-from agentflow.execution.module_variables.finding import variables_written
-from agentflow.execution.submission.definitions import code_in, is_users_function
+from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
 from agentflow.introspection.memoized import MEMOIZED
@@ -45,127 +46,96 @@ class RunHints(msgspec.Struct, frozen=True, array_like=True):
 
     usual: tuple[Hints, ...]
     others: dict[TaskId, tuple[Hints, ...]] = {}
-    may_opt_out: bool = False
-    """Whether `cache=False` would keep the tasks from being observed; see `unobserved_tasks`."""
-
-    @property
-    def needs_observation(self) -> bool:
-        """Whether any task does."""
-        return _any_needs_observation([self.usual, *self.others.values()])
+    unused: bool = False
+    """The pickles of earlier releases have a third field."""
 
     def of(self, task: TaskId) -> tuple[Hints, ...]:
         """Return the hints of a task."""
         return self.others.get(task, self.usual)
 
 
-def unobserved_tasks(flow: Workflow, fingerprinter: Fingerprinter, *, has_cache: bool) -> Collection[TaskId]:
-    """Return the tasks with `cache=False`, unless they may load something for other calls.
+class ComputingTasks:
+    """Tells which tasks of a workflow are known to only compute. It belongs to the thread of its fingerprinter.
 
-    A call that gets a value from a memo depends on the files that were read for it, and only the call that fills the memo
-    can show those. `fingerprinter` has the marks of the workflow.
+    Besides its code and its arguments, a call gets the results of its dependencies and the globals that the initializer
+    has set. Any of these may be an object that reads files, so the calls that make them must only compute too.
     """
-    if not (tasks := _opted_out(flow)):
-        return ()
-    reached = _reached(fingerprinter)
-    if _has_helpers(reached):
-        return ()
-    # Only a cache follows the files with which calls set up a module; see `set_up`. `reuse=` compares its variables.
-    may_set_up = has_cache and variables_written(filter(is_users_function, reached))
-    return () if may_set_up else tasks
 
+    def __init__(self, flow: Workflow, fingerprinter: Fingerprinter, initializer: Initializer | None) -> None:
+        self._flow = flow
+        self._fingerprinter = fingerprinter
+        self._found: set[TaskId] = set()
+        self._of_function: dict[int, bool] = {}
+        """The answer for calls with plain arguments, by the id of their function, which the workflow keeps alive."""
+        self._has_outdated_memo: dict[CodeHash, bool] = {}
+        self._is_set_up_known = initializer is None or (
+            initializer.call is not None and self._examine(Call(initializer.call))
+        )
 
-def _opted_out(flow: Workflow) -> set[TaskId]:
-    if all(node.cache for node in nodes_in(flow)):  # the items of a map share one node
-        return set()
-    ids = list(flow)
-    return {ids[at] for at, node in settings_in(flow).items() if not node.cache}
+    def __contains__(self, task: TaskId) -> bool:
+        flow, found = self._flow, self._found
+        needed = (
+            reachable([task], lambda each: () if each in found else flow.tasks[each].dependencies) - found
+        )
+        calls = filter(None, map(flow.calls.get, needed))
+        if self._is_set_up_known and needed.isdisjoint(flow.sources) and all(map(self._is_known, calls)):
+            found |= needed
+        return task in found
 
+    def has_all(self) -> bool:
+        """Return whether the whole workflow only computes."""
+        flow = self._flow
+        return self._is_set_up_known and not flow.sources and all(map(self._is_known, calls_in(flow)))
 
-def _reached(fingerprinter: Fingerprinter) -> list[Any]:
-    """List the functions and memoized helpers that the marked code reaches."""
-    reached: list[Any] = []
-    for code in fingerprinter.hashed_code():
-        _, digest, _ = fingerprinter.code_mark(code)
-        hashed = fingerprinter.hash_of(code)
-        reached += [*hashed.functions, *hashed.natives]
-        # Hashing ends at the first variable that is too large or cannot be compared, such as a connection.
-        if not digest:
-            reached += code_in([code])
-    return reached
+    def _is_known(self, call: Call) -> bool:
+        if not WITHOUT_CODE.issuperset(map(type, (*call.args, *call.kwargs.values()))):
+            return self._examine(call)
+        # The calls of a large map differ only in plain arguments.
+        if id(call.fn) not in self._of_function:
+            self._of_function[id(call.fn)] = self._examine(call)
+        return self._of_function[id(call.fn)]
 
+    def _examine(self, call: Call) -> bool:
+        reached = None if ignored_by_task(call.fn) else self._fingerprinter.reached_by(call)
+        if reached is None:
+            return False
+        arguments, code = reached
+        hashes = [*arguments, *map(self._fingerprinter.hash_of, code)]
+        return all(map(only_computes, hashes)) and not any(map(self._may_remember_too_much, code))
 
-def _has_helpers(reached: Iterable[Any]) -> bool:
-    return not {MEMOIZED, OncePerProcess}.isdisjoint(map(type, reached))
-
-
-def needs_observation(flow: Workflow, fingerprinter: Fingerprinter) -> bool:
-    """Return False if all that a workflow's calls reach is understood to only compute. `fingerprinter` has their marks."""
-    code = {id(piece): piece for piece in fingerprinter.hashed_code()}
-    hashes = list(map(fingerprinter.hash_of, code.values()))
-    installed = fingerprinter.installed_in_arguments().union(*(hashed.installed for hashed in hashes))
-    return (
-        hints_of_names(installed, set[str]().union(*map(names_in, hashes))).may_use_files
-        or any(hashed.is_partial for hashed in hashes)
-        or any(memo.may_be_outdated for piece in code.values() for memo in _memos_of(piece, fingerprinter))
-        or any(_of_installed(fn).may_use_files for fn in _functions(flow) if id(fn) not in code)
-    )
+    def _may_remember_too_much(self, code: Any) -> bool:
+        """Return whether some code has a memoized helper that may answer from earlier values of its variables."""
+        hashed = self._fingerprinter.hash_of(code)
+        if hashed not in self._has_outdated_memo:
+            memos = _memos_of(code, self._fingerprinter)
+            self._has_outdated_memo[hashed] = any(memo.reads_variables and not memo.loader for memo in memos)
+        return self._has_outdated_memo[hashed]
 
 
 def hints_of_flow(flow: Workflow, fingerprinter: Fingerprinter) -> RunHints:
-    """Return the hints of a workflow's calls, given the object that has taken their marks."""
-    of_code = {id(piece): _of_code(piece, fingerprinter) for piece in fingerprinter.hashed_code()}
+    """Return the hints of a workflow's calls, given the object that has taken their marks while the hooks were in place."""
+    of_code = {
+        id(piece): hints_of(fingerprinter.hash_of(piece), _memos_of(piece, fingerprinter))
+        for piece in fingerprinter.hashed_code()
+    }
+    functions = _functions(flow)
     own: dict[int, tuple[Hints, ...]] = {}
-    for fn in _functions(flow):
+    for fn in functions:
         own[id(fn)] = (of_code.get(id(fn)) or of_code.get(id(function_in(fn))) or _of_installed(fn),)
     # The marks do not say which call has a function among its arguments, so that counts for all.
-    rest = {*of_code.values(), hints_of_names(fingerprinter.installed_in_arguments())}
+    rest = {*of_code.values(), _of_arguments(fingerprinter.installed_in_arguments(), functions)}
     common = tuple(rest - {hints for (hints,) in own.values()} - {Hints()})
-    if reader := reader_in(fingerprinter):
-        common += (Hints(unhooked=reader),)
     of_function = {key: (*hints, *common) for key, hints in own.items()}
-    may_opt_out = not _has_helpers(_reached(fingerprinter))
     if len(of_function) == 1:
-        return RunHints(of_function.popitem()[1], {}, may_opt_out)
-    return RunHints(
-        common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()}, may_opt_out
-    )
-
-
-def hints_for_workers(flow: Workflow, hints: RunHints, unobserved: Collection[TaskId]) -> RunHints | None:
-    """Return the hints without those of the `unobserved` tasks, or None if no other task needs to be observed."""
-    if not unobserved:
-        return hints if hints.needs_observation else None
-    ids, dependencies, _ = flow.parts()
-    inputs = dict(zip(ids, dependencies, strict=True))
-    observed = [task for task in ids if task not in unobserved and task not in flow.sources]
-    # A call whose own code only computes may get an object that reads files, also from an unobserved task.
-    if not _any_needs_observation(map(hints.of, reachable(observed, inputs.__getitem__))):
-        return None
-    return msgspec.structs.replace(hints, others=hints.others | dict.fromkeys(unobserved, ()))
-
-
-def hints_of_returned(flow: Workflow, of_maker: tuple[Hints, ...], *, has_cache: bool) -> RunHints:
-    """Return the hints of a workflow that a task has returned. The code of that task reaches that of its tasks."""
-    if not (of_maker and _opted_out(flow)):
-        return RunHints(of_maker)
-    marks_of(flow, fingerprinter := Fingerprinter())
-    return RunHints(of_maker, dict.fromkeys(unobserved_tasks(flow, fingerprinter, has_cache=has_cache), ()))
-
-
-def _any_needs_observation(of_tasks: Iterable[tuple[Hints, ...]]) -> bool:
-    return any(hint.needs_observation for hints in of_tasks for hint in hints)
-
-
-def _of_code(code: Any, fingerprinter: Fingerprinter) -> Hints:
-    hints = hints_of(fingerprinter.hash_of(code), _memos_of(code, fingerprinter))
-    # Between runs even the built-in `open` has no hook. `reader_in` tells that from a reader that the code holds.
-    return msgspec.structs.replace(hints, unhooked="")
+        return RunHints(of_function.popitem()[1])
+    return RunHints(common, {task: of_function[id(call.fn)] for task, call in flow.calls.items()})
 
 
 def _memos_of(code: Any, fingerprinter: Fingerprinter) -> tuple[Memo, ...]:
     """Return the memoized helpers of some code. Code without a digest is never reused, and may reach much data."""
     _, digest, _ = fingerprinter.code_mark(code)
-    return memos_in(code) if digest and _has_helpers(fingerprinter.hash_of(code).natives) else ()
+    has_helpers = not {MEMOIZED, OncePerProcess}.isdisjoint(map(type, fingerprinter.hash_of(code).natives))
+    return memos_in(code) if digest and has_helpers else ()
 
 
 def _functions(flow: Workflow) -> Iterable[Any]:
@@ -182,14 +152,24 @@ def _of_installed(fn: Any) -> Hints:
     return hints_of_names([name.encode()] if name else [], [str(getattr(inner, "__name__", ""))])
 
 
+def _of_arguments(installed: set[bytes], functions: Iterable[Any]) -> Hints:
+    """Return the hints of the installed code in a workflow's calls, given their functions."""
+    # Its name does not show whether a native reader was taken before it had a hook. A call checks only its function.
+    readers = {installed_name(native).encode() for native in hooked_natives()}
+    given = readers.intersection(installed) - {installed_name(fn).encode() for fn in functions}
+    unhooked = parts_of_installed(min(given))[1] if given else ""
+    return msgspec.structs.replace(hints_of_names(installed), unhooked=unhooked)
+
+
+def was_observed(objects: ObjectStore, key: str, hints: RunHints | None, task: TaskId) -> bool:
+    """Return whether the store has all findings of a task, given the key and the hints of its run."""
+    return hints is not None and bool(hints.of(task)) and ("facts", key) in objects
+
+
 def keep_findings(objects: ObjectStore, attempt: AttemptId, findings: Findings | None) -> None:
     """Store the findings of an attempt, if they limit the use of its value."""
-    if findings is None:
-        return
-    facts = tuple(findings.facts)  # they may be pending, which takes over twice the memory
-    if facts or findings.uncacheable_reason:
-        stored = StoredValue(msgspec.structs.replace(findings, facts=facts))
-        objects.put(("facts", attempt), stored, FACT_BYTES * (1 + len(facts)))
+    if findings is not None and (findings.facts or findings.uncacheable_reason):
+        objects.put(("facts", attempt), StoredValue(findings), FACT_BYTES * (1 + len(findings.facts)))
 
 
 def findings_of(objects: ObjectStore, attempt: AttemptId) -> Findings | None:

@@ -33,7 +33,8 @@ from agentflow.execution.cache.fingerprints.package_versions import former_versi
 from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
+from agentflow.execution.cache.observing.computing import only_computes
+from agentflow.execution.cache.observing.hints import Hints, hints_of
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.part_names import (
     code_part,
@@ -312,9 +313,11 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     survey = Survey(Budget(math.inf), folder)
     survey._ignored = ignored
     survey.is_new(helper)
+    is_comparable = True
     try:
         digest = survey.digest_of(value)
     except Incomparable:
+        is_comparable = False
         digest = os.urandom(16)  # it equals no other
     return Inputs(
         digest=digest,
@@ -322,7 +325,7 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
         ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
         reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
         has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
-        is_opaque=hints_of_names(survey.installed).is_opaque,
+        only_computes=is_comparable and not ignored and only_computes(survey),
     )
 
 

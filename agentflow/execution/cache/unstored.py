@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import inspect
 import threading
-import warnings
 from typing import Any, Final
 
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
 from agentflow.execution.cache.reasons import ReasonKind, classify
-from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
+from agentflow.task_output.task_warnings import MIXED, NOT_CACHED
 
 SLOW_CALL_SECS: Final = 0.005
 SLOW_MAP_SECS: Final = 2.0
@@ -102,12 +100,3 @@ def _definition_of(fn: Any) -> tuple[str, int, str]:
     if (code := getattr(inner, "__code__", None)) is None:
         return f"<{name_of(fn)}>", 0, module
     return code.co_filename, code.co_firstlineno, module
-
-
-def warn_of_no_cache() -> None:
-    """Warn of an explicit `cache=True` that nothing can honour."""
-    warnings.warn(
-        "cache=True has no effect, because this cluster has no cache; af.Cluster(cache='folder') has one",
-        NotCached,
-        stacklevel=level_of_caller(),
-    )

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.execution.module_variables.plain_data import NOT_PLAIN, PlainParts, is_record, plain_parts
 from agentflow.execution.submission.definitions import links_to_data
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.reach import reach
+from agentflow.introspection.reach import SCALARS, reach
 
 MAX_VALUES: Final = 16
 """A helper with more values is a memo of results, and has no settings."""
@@ -57,14 +57,31 @@ def remembered_by(memoized: Any) -> list[Remembered]:
     info = memoized.cache_info()
     if not 0 < info.currsize <= MAX_VALUES:
         return []
-    held = gc.get_referents(memoized)
-    tables = [each for each in held if type(each) is dict and each is not vars(memoized)]
-    if not tables:  # it is a copy of a notebook's function, which passes its calls on
+    if (table := _table_of(memoized)) is None:
         return []
     if info.maxsize is None:
-        return [Remembered.of(key, value) for key, value in tables[-1].copy().items()]
-    keys, rest = set(map(id, tables[-1].copy())), iter(held)
+        return [Remembered.of(key, value) for key, value in table.items()]
+    keys, rest = set(map(id, table)), iter(gc.get_referents(memoized))
     return [Remembered.of(key, next(rest, None)) for key in rest if id(key) in keys]
+
+
+def has_plain_keys(memoized: Any) -> bool:
+    """Return whether a `functools.cache` function remembers only calls whose arguments are scalars, or tuples of them."""
+    keys = list(_table_of(memoized) or ())
+    for key in keys:
+        if isinstance(key, tuple | list | frozenset):
+            keys += key
+        elif type(key) not in SCALARS and type(key) not in (object, type):  # `functools` adds these two
+            return False
+    return True
+
+
+def _table_of(memoized: Any) -> dict[Any, Any] | None:
+    """Return a copy of a function's table. A copy of a notebook's function has none, and passes its calls on."""
+    tables = [
+        each for each in gc.get_referents(memoized) if type(each) is dict and each is not vars(memoized)
+    ]
+    return tables[-1].copy() if tables else None
 
 
 def memos_named(module_name: str, name: str) -> list[Any]:

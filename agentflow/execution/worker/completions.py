@@ -44,7 +44,7 @@ from agentflow.errors import (
 from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observed
 from agentflow.execution.cache.pending import PendingEntries
-from agentflow.execution.cache.run_facts import hints_of_returned, keep_findings
+from agentflow.execution.cache.run_facts import RunHints, keep_findings
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.values import CachedValue, put_hit
 from agentflow.execution.engines.table_futures import mark_futures
@@ -405,8 +405,8 @@ class Completer:
         table.is_copy = parent.is_copy
         if parent.with_futures is not None:
             mark_futures(table)
-        if parent.hints:
-            table.hints = hints_of_returned(flow, parent.hints_at(order.call), has_cache=bool(parent.cache))
+        if parent.hints:  # the code of the task that has returned it reaches that of its tasks
+            table.hints = RunHints(parent.hints_at(order.call))
         if parent.cache is not None:
             # The survey must meet the readers with their hooks, as the calls will.
             with PATCHES.held(lingers=True):

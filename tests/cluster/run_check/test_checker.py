@@ -21,6 +21,7 @@ import matplotlib
 import numpy as np
 import pandas as pd
 import pytest
+from cached import observing
 from slow_cases import with_slow
 
 import agentflow as af
@@ -97,6 +98,7 @@ def test_the_initializer_that_it_advises_makes_the_check_pass(to_sunday):
 
 @pytest.mark.slow
 def test_each_result_of_a_map_that_moves_is_put_down_to_where_it_ran(cluster, moves_to_processes):
+    observing(cluster)
     run = cluster.map(lambda _: os.getpid(), range(40), executor="auto")
     elsewhere = [task for task, pid in run.results().items() if pid != os.getpid()]
     assert 0 < len(elsewhere) < 40
@@ -188,6 +190,7 @@ def plan(year):
 
 @pytest.mark.slow
 def test_a_returned_workflow_is_compared_and_so_are_its_tasks(cluster, to_sunday):
+    observing(cluster)
     to_sunday()
     verdict = cluster.map(plan, [2000, 2001]).check(None)
     assert verdict
@@ -203,6 +206,8 @@ def test_a_returned_workflow_is_compared_and_so_are_its_tasks(cluster, to_sunday
 
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_the_reused_result_of_a_returned_workflow_is_no_difference(cluster, is_dynamic):
+    observing(cluster)
+
     def plans():
         flow = af.Workflow()
         flow.map(lambda _: two_steps(), flow.add(list, YEARS[:1]) if is_dynamic else YEARS[:1], id="plan")
@@ -284,6 +289,7 @@ def week_of_row(year, api_key):
 @pytest.mark.slow
 @pytest.mark.parametrize("chunksize", [None, 2])
 def test_the_rows_of_apply_are_checked_and_shown_without_their_secrets(cluster, to_sunday, chunksize):
+    observing(cluster)
     frame = pd.DataFrame({"year": [2001] * 3, "api_key": ["hunter1", "hunter2", "hunter3"]})
     options = {"executor": "processes", "chunksize": chunksize}
     assert cluster.apply(lambda row: row, frame, axis=1, **options).check()
@@ -487,13 +493,13 @@ def read_text(path):
     return Path(path).read_text()
 
 
-@pytest.mark.parametrize("times", [0, 1, 2], ids=["no cache", "stored", "from the cache"])
+@pytest.mark.parametrize("times", [0, 1, 2], ids=["after reuse", "stored", "from the cache"])
 def test_a_file_that_has_changed_since_is_named(tmp_path, times):
     path = tmp_path / "input.txt"
     path.write_text("old")
     with af.Cluster(masters=1, workers=1, cache=tmp_path / "cache" if times else None) as cluster:
         for _ in range(times or 1):
-            run = cluster.map(read_text, [str(path)]).wait()
+            run = observing(cluster).map(read_text, [str(path)]).wait()
         assert run.check()
         path.write_text("newer")
         assert is_unknown(run.check(), "input.txt changed since the call")
@@ -619,6 +625,8 @@ def test_a_sample_that_is_no_count_is_refused_before_anything_waits(sample):
 
 
 def test_long_texts_are_shown_where_they_differ_and_secrets_are_not(cluster):
+    observing(cluster)
+
     def shown(make):
         return str(cluster.map(lambda _: make(os.getpid()), [1], executor="processes").check())
 

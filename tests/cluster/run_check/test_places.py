@@ -11,6 +11,7 @@ import uuid
 import numpy as np
 import pandas as pd
 import pytest
+from cached import observing
 
 import agentflow as af
 
@@ -69,6 +70,7 @@ SHAPES = {
 
 @pytest.mark.parametrize("place", SHAPES)
 def test_a_timing_is_skipped_and_named_and_the_rest_is_judged(cluster, place):
+    observing(cluster)
     shape = SHAPES[place]
     right = cluster.map(lambda n: shape(n, secs()), range(3)).check()
     wrong = cluster.map(lambda n: shape(n + is_in_run(), secs()), range(3)).check()

@@ -11,7 +11,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import pytest
-from cached import Notebook
+from cached import Notebook, observing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from polling import SOON
@@ -26,6 +26,8 @@ def computed(run):
 
 @pytest.mark.parametrize("rows", [pytest.param(3, marks=pytest.mark.slow), 1_200_000])
 def test_a_method_of_a_table_is_reused_for_an_equal_table_only(anywhere, rows):
+    observing(anywhere)
+
     def table(value):
         return pd.Series(np.full(rows, value))
 
@@ -150,6 +152,7 @@ def test_inputs_that_changed_places_are_a_reason_to_compute_again(sim):
 
 @pytest.mark.parametrize("way", ["argument", "variable", "built name", "pattern"])
 def test_a_task_that_read_an_edited_file_is_computed_again(sim, tmp_path, way):
+    observing(sim)
     (file := tmp_path / "sales.csv").write_text("old")
     call = {
         "argument": (Path.read_text, file),
@@ -202,7 +205,7 @@ def test_each_reuse_in_a_row_sees_the_files_that_the_first_run_used(tmp_path, ki
         cache=None, max_tasks=1, **({"home": tmp_path / "h"} if kind == "home" else {"executor": kind})
     )
     try:
-        run = cluster.submit(book.restart(USES)["flow"]).wait(SOON)
+        run = observing(cluster).submit(book.restart(USES)["flow"]).wait(SOON)
         assert book.calls() == sorted([*edits, "b"])
         for name, edit in edits.items():
             edit()
@@ -228,10 +231,12 @@ def test_a_run_whose_record_of_files_is_gone_keeps_only_the_tasks_that_use_none(
 
 
 def test_code_that_only_computes_is_not_observed(sim):
+    observing(sim)
+
     def is_observed(*call):
         return ("facts", sim.submit(*call).key) in sim._backend.calls.objects
 
-    assert not is_observed(lambda table: np.log(table.rename(columns=str.upper)), pd.DataFrame({"x": [1]}))
+    assert not is_observed(lambda row: sorted(map(str.upper, row)), {"x": [1]})
     assert is_observed(lambda table: table.to_csv(), pd.DataFrame())
     assert is_observed(pd.read_csv, "absent")
     assert is_observed(lambda: st.integers)  # a package that is not known
@@ -280,4 +285,4 @@ def test_a_dynamic_map_calls_its_function_only_for_new_items(anywhere, tmp_path)
 @pytest.mark.slow
 def test_a_dynamic_map_on_processes_calls_its_function_only_for_new_items(tmp_path):
     with af.Cluster(masters=1, workers=1, max_tasks=1, executor="processes") as cluster:
-        check_dynamic_map(cluster, Notebook(tmp_path))
+        check_dynamic_map(observing(cluster), Notebook(tmp_path))

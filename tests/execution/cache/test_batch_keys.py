@@ -13,8 +13,9 @@ import agentflow as af
 from agentflow.execution.cache.fingerprints import value_parts
 from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
-from agentflow.execution.cache.keys import KeyMaker, Repeats
+from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.values import pack
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 
 LIMIT = 3

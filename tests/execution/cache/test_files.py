@@ -6,6 +6,7 @@ import socket
 from pathlib import Path
 
 import pytest
+from cached import observing
 from polling import SOON
 
 import agentflow as af
@@ -35,6 +36,7 @@ def again(cluster, folder, run=None):
 
 
 def test_only_what_a_changed_or_missing_file_touches_is_made_again(everywhere, tmp_path):
+    observing(everywhere)
     for name in "ab":
         (tmp_path / f"{name}.txt").write_text(name)
     run, called = again(everywhere, tmp_path)
@@ -58,6 +60,7 @@ def test_only_what_a_changed_or_missing_file_touches_is_made_again(everywhere, t
 
 @pytest.mark.slow
 def test_files_count_in_long_lists_and_in_variables_that_a_function_reads(sim, tmp_path):
+    observing(sim)
     paths = [tmp_path / str(number) for number in range(100)]
     for path in paths:
         path.touch()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from cached import Notebook
+from cached import Notebook, observing
 from polling import SOON, until
 
 from agentflow.execution.cache import folder
@@ -85,7 +85,7 @@ class Reruns:
     """Submits calls again, with the cache or with `reuse=`."""
 
     def __init__(self, book, cluster):
-        self._book, self._cluster, self._runs = book, cluster, {}
+        self._book, self._cluster, self._runs = book, observing(cluster), {}
 
     def call(self, name, body):
         """Return the result, and whether the function was called."""
@@ -195,7 +195,7 @@ def task(path):
 def test_a_named_file_that_native_code_did_not_find_counts_once_it_is_there(book, path, has_cache):
     source = f"import ctypes, os\ndef task(given): return ctypes.CDLL(None).open(os.fsencode({path}), 0) >= 0"
     argument = "data/2.dat" if path == "given" else None
-    with book.cluster(**({} if has_cache else {"cache": None})) as cluster:
+    with observing(book.cluster(**({} if has_cache else {"cache": None}))) as cluster:
         run, found, computed = None, [], []
         for is_there in (False, False, True):
             if is_there:
@@ -228,7 +228,7 @@ def test_a_document_that_lxml_did_not_find_counts_once_it_is_there(book, call, h
             try: return {call}(f'data/{{n}}.xml').getroot().text
             except OSError: return 'missing'
     """
-    with book.cluster(**({} if has_cache else {"cache": None})) as cluster:
+    with observing(book.cluster(**({} if has_cache else {"cache": None}))) as cluster:
         first = cluster.map(book.restart(source)["task"], [1, 2]).wait(SOON)
         Path("data/2.xml").write_text("<a>here</a>")
         second = cluster.map(book.restart(source)["task"], [1, 2], reuse=None if has_cache else first)

@@ -4,7 +4,7 @@ import os
 from pathlib import Path
 
 import pytest
-from cached import Notebook, cached_tasks
+from cached import Notebook, cached_tasks, observing
 
 import agentflow as af
 
@@ -57,7 +57,7 @@ def test_the_reason_names_the_link_and_reuse_follows_it_too(book):
     flow = af.Workflow()
     flow.add(task, 1)
     deliver("monday")
-    with book.cluster() as cached, af.Cluster(masters=1) as cluster:
+    with book.cluster() as cached, observing(af.Cluster(masters=1)) as cluster:
         cached.submit(flow).wait()
         first = cluster.submit(flow).wait()
         deliver("tuesday")

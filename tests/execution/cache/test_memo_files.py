@@ -13,7 +13,7 @@ def test_a_call_that_finds_a_helper_empty_keeps_the_file_that_another_has_read_a
 
     def begin_and_load():
         forget_outdated(name)
-        files_of_memo(name)[key] = current_fact(*key, hashes=True)
+        files_of_memo(name)[key] = current_fact(*key)
 
     def let_other_call_overtake(fact):
         if other.ident is None:

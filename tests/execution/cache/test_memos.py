@@ -6,7 +6,7 @@ import threading
 import warnings
 
 import pytest
-from cached import Notebook, cached_tasks
+from cached import Notebook, cached_tasks, observing
 from polling import SOON
 
 import agentflow as af
@@ -96,7 +96,7 @@ def test_an_old_answer_is_not_reused_after_it_is_cleared(book, source, change, m
     names = book.restart(PRELUDE + source + TASK)
     flow = af.Workflow()
     flow.add(names["task"], 1)
-    with af.Cluster() as cluster:
+    with observing(af.Cluster()) as cluster:
         first = cluster.submit(flow).wait(SOON)
         assert cluster.submit(flow, reuse=first).wait(SOON).frames.attempts().empty
         exec(change, names)
@@ -360,4 +360,4 @@ def test_a_call_that_waits_for_an_unobserved_load_is_not_stored(book, cluster):
     (book.folder / "weights").write_text("large")
     names["model"].release()
     assert (models, answers(cluster, names["task"], [1])) == ({"small"}, ({"large"}, 0, []))
-    assert "model() remembers a call from outside a task" in warned[0]
+    assert "model() remembers a call from a time when its files were not observed" in warned[0]

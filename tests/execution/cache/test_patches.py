@@ -18,6 +18,7 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import pandas as pd
 import process_state
 import pytest
 from fresh_process import fresh_process, in_fresh_process
@@ -455,17 +456,21 @@ def test_a_task_may_be_the_first_to_import_a_module_that_the_hooks_need(tmp_path
 
 
 @leaves_no_change
-def test_the_hooks_on_randomness_come_only_with_a_cache():
-    def hooked():
-        with open(__file__):
-            return set(process_state.changes())
+def test_files_and_randomness_are_hooked_only_with_a_cache_or_from_the_first_reuse_on():
+    def read_table():
+        pd.read_csv("table.csv")
+        return set(process_state.changes())
 
-    of_cache = {"uuid.uuid4.__code__", "random.SystemRandom.random.__code__", "numpy.random.seed"}
+    Path("table.csv").write_text("x\n1\n")
+    for_observing = {"builtins.open", "os.stat", "uuid.uuid4.__code__", "numpy.random.seed"}
     with small_cluster() as cluster:
-        changes = cluster.submit(hooked).result(timeout=SOON)
-    assert ("builtins.open" in changes, changes & of_cache) == (True, set())
+        changes = cluster.submit(read_table).result(timeout=SOON)
+        assert not changes & for_observing
+        assert len(changes) <= 20, sorted(changes)
+        cluster.submit(abs, 1, reuse=cluster.submit(abs, 1).wait(SOON)).wait(SOON)
+        assert for_observing <= cluster.submit(read_table).result(timeout=SOON)
     with small_cluster(cache="cache") as cluster:
-        assert of_cache <= cluster.submit(hooked, cache=False).result(timeout=SOON)
+        assert for_observing <= cluster.submit(read_table, cache=False).result(timeout=SOON)
 
 
 @in_fresh_process

@@ -288,6 +288,16 @@ class Fingerprinter:
         except Incomparable:
             return b""
 
+    def reached_by(self, call: Call) -> tuple[list[ArgumentHash], list[Any]] | None:
+        """Return the hashes of a call's function and arguments, and the code in them; None unless all is comparable."""
+        try:
+            hashes = self._hash_data(call)[1]
+        except Incomparable:
+            return None
+        code = _code_in(hashes)
+        code += self._queried(code, call) or ()
+        return (hashes, code) if all(self.code_mark(piece)[1] for piece in code) else None
+
     def code_mark(self, code: Any) -> _CodeMark:
         """Hash a piece of code and everything that it reaches."""
         known = self._code.get(id(code))

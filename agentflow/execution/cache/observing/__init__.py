@@ -3,11 +3,11 @@
 `Attempts.run` makes a call that may be cached or reused within an `observation.Observation`, in whichever process runs it. The result comes back
 with `Findings`: facts about files, which are stored in the entry and checked at each lookup, or the reason not to store it.
 
+- `computing` recognizes the code that is known to use no file.
 - `hints` reads the code beforehand, to find what needs watching. `introspection.clock` finds the code that asks for the date.
 - `hooks` lists the functions of Python and of libraries by which a call uses files, and what each means. `cache_hooks` has
-  those that only a cache needs. All of them work on an `observer`.
-- `shortcuts` notes the commonest `uses` of files with an entry in the call's `journal`, which is worked out later.
-- `patches` puts the hooks in place while a call or a cache needs them. `held_readers` hooks the references that a call holds.
+  those for randomness and charts. All of them work on an `observer`.
+- `patches` puts the hooks in place while a call or a cluster needs them. `uses` says what a call of `os.stat` means.
 - `callers` tells from the stack on whose behalf a file is used. `file_log` collects one call's uses, and `paths`
   normalizes their names.
 - `folder_watch` adds the files of native code and other programs, which `inotify` reports.

@@ -1,4 +1,4 @@
-"""The hooks that only a cache needs: those that show that a result is random, or depends on the settings of libraries."""
+"""The hooks that show that a result is random, or depends on the settings of libraries."""
 
 from __future__ import annotations
 

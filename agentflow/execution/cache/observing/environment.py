@@ -134,17 +134,17 @@ def observe_environment(patches: Patches) -> None:
     iterate, get, assign = kind.__iter__, kind.__getitem__, kind.__setitem__
 
     def __iter__(self: Any) -> Any:
-        observation = _cached_call()
+        observation = _observed_call()
         return observation.lookups.listing(iterate(self)) if observation else iterate(self)
 
     def __getitem__(self: Any, key: Any) -> Any:
-        observation = _cached_call()
+        observation = _observed_call()
         if observation and isinstance(key, str | bytes) and not observation.lookups.is_listed(key):
             observation.notice(lambda _: observation.lookups.note_lookup(os.fsdecode(key)), (), {})
         return get(self, key)
 
     def __setitem__(self: Any, key: Any, value: Any) -> None:
-        observation = _cached_call()
+        observation = _observed_call()
         if observation and isinstance(key, str | bytes) and isinstance(value, str | bytes):
             name, text = os.fsdecode(key), os.fsdecode(value)
             observation.notice(lambda _: observation.lookups.note_assignment(name, text), (), {})
@@ -154,7 +154,7 @@ def observe_environment(patches: Patches) -> None:
         patches.set_attribute(kind, method.__name__, method)
 
 
-def _cached_call() -> Any:
-    """Return the observation of the running call, if its result may be stored in a cache."""
+def _observed_call() -> Any:
+    """Return the observation of the running call, if it has one."""
     observation = listener.get()
-    return observation if observation is not None and observation.is_open and observation.is_cached else None
+    return observation if observation is not None and observation.is_open else None

@@ -149,8 +149,8 @@ def state_in(aspect: Aspect, status: os.stat_result | None) -> bytes:
     return b"%d %d %d %d" % (status.st_size, status.st_mtime_ns, changed_ns, status.st_ino)
 
 
-def current_fact(aspect: Aspect, path: str, hashes: bool = True, status: Status = UNKNOWN) -> Fact:
-    """Return a fact that is true now. Without `hashes`, a file is read only if an edit need not change its stamp yet.
+def current_fact(aspect: Aspect, path: str, status: Status = UNKNOWN) -> Fact:
+    """Return a fact that is true now.
 
     Given a `status` whose stamp can be trusted, return the fact that was true then.
     """
@@ -165,7 +165,7 @@ def current_fact(aspect: Aspect, path: str, hashes: bool = True, status: Status 
         return Fact(aspect, name, state)
     is_contents = aspect is not DATABASE
     wait_secs = secs_to_settle(status.st_mtime_ns, status.st_ctime_ns if is_contents else 0)
-    if is_contents and status.st_size <= HASHED_BYTES * hashes + wait_secs * HASH_BYTES_PER_SEC:
+    if is_contents and status.st_size <= HASHED_BYTES + wait_secs * HASH_BYTES_PER_SEC:
         return Fact(aspect, name, state, _digest(name, state))
     if wait_secs:  # waiting until the stamp can be trusted is faster than hashing
         time.sleep(wait_secs)

@@ -23,7 +23,6 @@ from agentflow.execution.cache.observing.facts import (
     FILE,
     FOLDER,
     METADATA,
-    NO_FILE,
     UNKNOWN,
     VARIABLE,
     Aspect,
@@ -48,7 +47,7 @@ from agentflow.execution.cache.observing.paths import (
     is_within,
     local_path,
 )
-from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, WRITE, Use
+from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, Use
 
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
 _BY_ANYONE: Final = "by this call or by another"
@@ -57,11 +56,6 @@ _NEVER_REVIEWED: Final = frozenset({EXISTENCE, Aspect.NAMES, Aspect.MATCHES})
 
 class FileLog:
     """The inputs and outputs of a call, by absolute path. The call's threads only add to it, without a lock.
-
-    Parameters
-    ----------
-    hashes : bool
-        As for `current_fact`.
 
     Attributes
     ----------
@@ -73,8 +67,7 @@ class FileLog:
         How often the contents of a file were read after the first time.
     """
 
-    def __init__(self, *, hashes: bool) -> None:
-        self._hashes = hashes
+    def __init__(self) -> None:
         self.logs: set[str] = set()
         self.is_relative = False
         self.rereads: dict[str, int] = {}
@@ -88,27 +81,18 @@ class FileLog:
         self._made_by_memos: set[str] = set()
         self._deferred: set[tuple[str, Aspect, str]] = set()
         """The facts in `files_of_memo` that it has set to None."""
-        self._paths: dict[str, str] = {}
-        """What each local path has first stood for."""
 
     def path_of(self, source: Any) -> str:
         """Return the absolute path in an argument, or "" if it names none of the user's files."""
         name = local_path(source)
-        return name and self.resolve(name, folder_for(name))
-
-    def resolve(self, name: str, folder: bytes) -> str:
-        """Do the same for a local path, given its `folder_for`."""
-        if folder:
+        if not name:
+            return ""
+        if folder := folder_for(name):
             self.is_relative = True
         path = data_path(name, folder)
-        self._paths.setdefault(name, path)
         if path and climbs(name):  # `data_path` has resolved its links
             self.read(Aspect.LINK, os.path.join(os.fsdecode(folder), name))
         return path
-
-    def has_read(self, name: str) -> bool:
-        """Return whether the contents of a file were read by this name."""
-        return (CONTENTS, self._paths.get(name)) in self._inputs
 
     def read(self, aspect: Aspect, path: str, memos: Sequence[str] = (), status: Status = UNKNOWN) -> None:
         """Note an input, also for the memoized functions that are running."""
@@ -120,7 +104,7 @@ class FileLog:
         key = aspect, path
         fact = self._inputs.get(key)
         if fact is None:
-            fact = self._inputs.setdefault(key, current_fact(aspect, path, self._hashes, status))
+            fact = self._inputs.setdefault(key, current_fact(aspect, path, status))
         elif aspect is CONTENTS:
             self.rereads[path] = self.rereads.get(path, 0) + 1
         for name in memos:
@@ -152,10 +136,7 @@ class FileLog:
             self.read(Aspect.CONTENTS, file, memos)
 
     def add(self, use: Use, path: str, status: Status = UNKNOWN, memos: Sequence[str] = ()) -> None:
-        """Note a use of which the watch of folders need not be told."""
-        if use is WRITE:
-            self._outputs.add(path)
-            return
+        """Note a call of `os.stat` or the like."""
         if use is TEST:
             self._tested.add(path)
         self.read(ASPECT_OF_USE[use], path, memos, status)
@@ -194,17 +175,10 @@ class FileLog:
 
     def close(self, memos: Sequence[str], window: Window | None) -> tuple[list[Fact], str]:
         """Return the facts, and the reason if the result must not be stored. The call can reach the functions `memos`."""
-        has_only_read = not (memos or window or self._outputs or self._folders or self._named or self.logs)
-        if (
-            has_only_read
-            and not self._hashes
-            and all(map(_needs_no_review, read := [*self._inputs.values()]))
-        ):
-            return self._with_folder(read), ""
         for name, aspect, path in self._deferred.copy():
-            files_of_memo(name)[aspect, path] = self._current_fact(aspect, path)
+            files_of_memo(name)[aspect, path] = current_fact(aspect, path)
         if memos:
-            LOADS.record(lambda path: _aspect_of(path) if is_data(path) else None, hashes=self._hashes)
+            LOADS.record(lambda path: _aspect_of(path) if is_data(path) else None)
         if window is not None and (edited := self._resolve_watched(window)):
             return [], f"{display_path(edited)} changed after it was read, {_BY_ANYONE}"
         self._resolve_named(is_native=window is not None)
@@ -212,7 +186,7 @@ class FileLog:
         inputs = self._inputs.copy()
         for name in memos:
             for key, remembered in files_of_memo(name).copy().items():
-                inputs[key] = remembered or self._current_fact(*key)
+                inputs[key] = remembered or current_fact(*key)
         made = self._outputs | self._folders
         temporary = set(itertools.filterfalse(os.path.exists, self._folders.copy()))
         facts = []
@@ -243,9 +217,6 @@ class FileLog:
         if facts and self.is_relative:
             facts.insert(0, Fact(Aspect.WORKING_DIRECTORY, b"", state_of(Aspect.WORKING_DIRECTORY, "")))
         return facts
-
-    def _current_fact(self, aspect: Aspect, path: str) -> Fact:
-        return current_fact(aspect, path, hashes=self._hashes)
 
     def _is_known(self, path: str) -> bool:
         is_read = (Aspect.CONTENTS, path) in self._inputs or (Aspect.DATABASE, path) in self._inputs
@@ -316,18 +287,11 @@ class FileLog:
         for path in sorted(self._outputs):
             if path in self._shared:
                 # When the other call runs again and writes the same, this one must not have to follow.
-                yield from facts_to_store([self._current_fact(Aspect.OUTPUT, path)], math.inf)
+                yield from facts_to_store([current_fact(Aspect.OUTPUT, path)], math.inf)
             elif not is_within(os.path.dirname(path), temporary):
                 files = files_of(path)[1] if state_of(Aspect.EXISTENCE, path) == FOLDER else [path]
-                yield from (self._current_fact(Aspect.OUTPUT, file) for file in files)
+                yield from (current_fact(Aspect.OUTPUT, file) for file in files)
         yield from (current_fact(Aspect.EXISTENCE, folder) for folder in sorted(self._folders - temporary))
-
-
-def _needs_no_review(fact: Fact) -> bool:
-    """Return whether `reuse=` would notice by itself that a fact has changed during the call. No edit restores a stamp."""
-    if fact.aspect in _NEVER_REVIEWED:
-        return True
-    return fact.aspect is not DATABASE and not fact.digest and fact.state not in NO_FILE
 
 
 def _aspect_of(path: str) -> Aspect:

@@ -69,13 +69,15 @@ class Window:
         Whether events were lost.
     has_program : bool
         Whether the call has started another program.
+    has_path : bool
+        Whether the call's code or arguments have a path, or a piece of one.
     """
 
     def __init__(self, function: str) -> None:
         self.function = function
         self.given: set[str] = set()
         self.unwatched_reason = ""
-        self.has_overflowed = self.has_program = False
+        self.has_overflowed = self.has_program = self.has_path = False
         self.opened_ns = time.time_ns()
         self._uses: dict[str, PathUse] = {}
 
@@ -128,6 +130,9 @@ class Window:
             # Within this process the hooks see listings, apart from GDAL's look for the companions of a file.
             return path if self.has_program and name != "__pycache__" else ""
         is_written = use.written_at is not None
+        # The program often saves the results of a map while its calls wait for a service, and that must not outdate them.
+        if is_written and not (self.has_path or self.has_program):
+            return ""
         if name.endswith(_NOT_DATA) or (is_written and (name.startswith(".") or name.endswith(_NOT_OUTPUT))):
             return ""
         if not name.endswith((".py", ".pyc")):

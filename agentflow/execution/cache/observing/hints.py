@@ -1,11 +1,10 @@
 """What reading a call's code shows about how to observe it.
 
-The lists of packages err on the safe side: one that is missing is observed and watched, which only costs time.
+The lists of packages err on the safe side: one that is missing has its folders watched, which only costs time.
 """
 
 from __future__ import annotations
 
-import functools
 import os
 import re
 import sys
@@ -20,6 +19,7 @@ from agentflow.execution.cache.fingerprints.cache_key import ignored_by
 from agentflow.execution.cache.fingerprints.code_hash import CodeHash
 from agentflow.execution.cache.fingerprints.code_origin import is_local
 from agentflow.execution.cache.observing.callers import memo_name
+from agentflow.execution.cache.observing.computing import parts_of_installed
 from agentflow.execution.cache.observing.hidden_reads import why_reads_are_hidden
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
@@ -40,15 +40,6 @@ _TRANSPARENT: Final = frozenset(
     }
 )
 """The packages whose files the hooks see, because they are opened by Python or by a hooked reader."""
-
-_FILE_WORD: Final = re.compile(
-    r"(?<![a-z])(?:open|[rR]ead(?!y)|load(?!s)|save|scan|sink|[wW]rite|dump(?!s)|connect|fetch_|from_pretrained|shell)"
-    r"|(?:[fF]ile|dirs?|txt|mmap|memmap|[dD]ataset|Store|Writer|glob|[pP]open|im(?:read|save|write))\b"
-    r"|\b(?:exists|get[acm]time|getsize|l?stat|memory_map|sql|system|touch|unlink|walk)\b"
-    r"|\bto_(?:csv|excel|feather|hdf|html|json|latex|markdown|netcdf|orc|parquet|pickle|sql|stata|xml|zarr)\b"
-    r"|\b(?:bz2|duckdb|fileinput|gzip|lzma|pathlib|shutil|sqlalchemy|sqlite3|subprocess|xml)\b"
-)
-"""Matches the names by which code can use a file through the `_TRANSPARENT` packages."""
 
 _PATH_PIECE: Final = re.compile(r"(?!.*://)(?:\S*[/\\]\S*|[^\n]*\.[A-Za-z]\w{0,9})")
 
@@ -86,8 +77,8 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
         Its `why_reads_are_hidden`.
     reading_memos : tuple of Memo
         The memoized helpers that it reaches and that may be out of date.
-    mentions_files : bool
-        Whether it has the name of a function for files, or a piece of a path.
+    has_path : bool
+        Whether it has a piece of a path, or a `reader`. Only then does a file that native code writes count as its output.
     is_opaque : bool
         Whether it reaches a package that may open files in native code.
     reader : str
@@ -108,23 +99,13 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     unhooked: str = ""
     uncacheable_reason: str = ""
     reading_memos: tuple[Memo, ...] = ()
-    mentions_files: bool = False
+    has_path: bool = False
     is_opaque: bool = False
     reader: str = ""
     places: tuple[str, ...] = ()
     clocks: tuple[ClockUse, ...] = ()
     parses_dates: bool = False
     ignored: tuple[str, ...] = ()
-
-    @property
-    def may_use_files(self) -> bool:
-        """False only if the code is understood to do nothing but compute."""
-        return self.mentions_files or self.is_opaque
-
-    @property
-    def needs_observation(self) -> bool:
-        """Whether a result may depend on something that only a running call shows."""
-        return self.may_use_files or any(memo.may_be_outdated for memo in self.reading_memos)
 
 
 def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
@@ -144,7 +125,7 @@ def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
         unhooked=next((native.__name__ for native in hashed.natives if bypasses_hook(native)), ""),
         uncacheable_reason=why_reads_are_hidden(functions),
         reading_memos=memos,
-        mentions_files=installed.mentions_files or (installed.is_opaque and any(map(_is_path_piece, texts))),
+        has_path=installed.has_path or any(map(_is_path_piece, texts)),
         is_opaque=installed.is_opaque or hashed.is_partial,
         reader=installed.reader,
         places=tuple(dict.fromkeys(places_in(values))),
@@ -165,9 +146,7 @@ def _own_functions(hashed: CodeHash) -> list[FunctionType]:
 
 def hints_of_names(installed: Iterable[bytes], words: Collection[str] = ()) -> Hints:
     """Return the hints about some `ValueHash.installed`, given the other names in the code that uses them."""
-    parts = list(map(_parts_of, installed))
-    packages = {package for package, _ in parts}
-    names = {*words, *packages, *(name for _, name in parts)}
+    packages = {module.partition(".")[0] for module, _ in map(parts_of_installed, installed)}
     readers = (
         f"{package}.{name}"
         for package in sorted(packages & _NATIVE_READERS.keys())
@@ -175,11 +154,7 @@ def hints_of_names(installed: Iterable[bytes], words: Collection[str] = ()) -> H
         if name in words
     )
     reader = next(readers, "")
-    return Hints(
-        mentions_files=bool(reader) or any(map(_is_file_word, names)),
-        is_opaque=not packages <= _TRANSPARENT,
-        reader=reader,
-    )
+    return Hints(has_path=bool(reader), is_opaque=not packages <= _TRANSPARENT, reader=reader)
 
 
 def is_opaque(value: Any) -> bool:
@@ -200,18 +175,6 @@ def places_in(values: Iterable[Any]) -> Iterator[str]:
         text = str(value) if isinstance(value, str | PurePath) else ""
         if text.startswith(("/", "~/", "..")) and len(text) < 1000 and text.isprintable():
             yield os.path.expanduser(text)
-
-
-@functools.lru_cache(4096)
-def _parts_of(installed: bytes) -> tuple[str, str]:
-    """Return the package and the name in a text such as "pandas.io.parsers 3.0:read_csv"."""
-    module, _, rest = installed.decode().partition(" ")
-    return module.partition(".")[0], rest.partition(":")[2]
-
-
-@functools.lru_cache(4096)
-def _is_file_word(name: str) -> bool:
-    return _FILE_WORD.search(name) is not None
 
 
 def _is_path_piece(text: str) -> bool:

@@ -17,10 +17,9 @@ from agentflow.execution.cache.observing.callers import Caller, caller
 from agentflow.execution.cache.observing.facts import DATABASE, Aspect, display_path
 from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.observer import Observer
-from agentflow.execution.cache.observing.patches import Hook, HookTable, WithShortcut
+from agentflow.execution.cache.observing.patches import Hook, HookTable
 from agentflow.execution.cache.observing.paths import file_names
 from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
-from agentflow.execution.cache.observing.shortcuts import call_open, call_stat
 from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
 from agentflow.execution.cache.reasons import APPENDS
 
@@ -352,11 +351,11 @@ def _all(prefixes: str, names: str) -> str:
 _POLARS_FORMATS: Final = "avro csv delta excel ipc ipc_stream json lines ndjson ods parquet"
 
 FILE_HOOKS: Final[HookTable] = {
-    "builtins": {"open": WithShortcut(_open, call_open)},
-    "io": {"open": WithShortcut(_open, call_open)},
+    "builtins": {"open": _open},
+    "io": {"open": _open},
     "os": {
         "open": _open_descriptor,
-        "stat lstat": WithShortcut(_stat, call_stat),
+        "stat lstat": _stat,
         "access": _exists,
         "readlink": _follow_link,
         "listdir scandir": _list,

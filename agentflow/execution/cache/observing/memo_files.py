@@ -56,7 +56,7 @@ class Loads:
         with self._lock:
             self._open[window] = have_run, set()
 
-    def record(self, aspect_of: Callable[[str], Aspect | None], *, hashes: bool) -> None:
+    def record(self, aspect_of: Callable[[str], Aspect | None]) -> None:
         """Count the files in all windows for their helpers. `aspect_of` says how a path counts, if it does."""
         with self._lock:
             for window, (have_run, recorded) in self._open.items():
@@ -64,7 +64,7 @@ class Loads:
                 for path in _read_in(window) if names else ():
                     new = [name for name in names if (name, path) not in recorded]
                     if new and (aspect := aspect_of(path)) is not None:
-                        fact = current_fact(aspect, path, hashes=hashes)
+                        fact = current_fact(aspect, path)
                         for name in new:
                             files_of_memo(name)[aspect, path] = fact
                             recorded.add((name, path))

@@ -115,8 +115,9 @@ def settings_of(
     code = getattr(helper.__wrapped__, "__code__", None)
     has_one_value = code is not None and not (code.co_argcount or code.co_kwonlyargcount) and len(values) == 1
     is_plain = has_one_value and plain_without(values[0].parts, settings.state) == values[0].parts
-    is_whole = is_plain and bool(settings.edited)
     clients = [digest for each in values if has_unobserved and (digest := _digest_of_client(each.value))]
+    has_only_clients = 0 < len(clients) == len(values)
+    is_whole = (is_plain and bool(settings.edited)) or has_only_clients
     return settings._replace(is_whole=is_whole, clients=digest_of(sorted(clients)) if clients else b"")
 
 

@@ -11,11 +11,11 @@ at every submission since. A helper that reads nothing but its arguments needs n
 from __future__ import annotations
 
 import dataclasses
-import re
 import threading
 import weakref
 from collections.abc import Callable, Collection, Iterable
-from types import FunctionType
+from inspect import CO_VARARGS, CO_VARKEYWORDS
+from types import CodeType, FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.forks import free_in_children
@@ -26,20 +26,19 @@ from agentflow.execution.cache.observing.memo_files import forget_outdated, outd
 from agentflow.execution.cache.observing.memo_settings import Digests, MemoSettings, settings_of
 from agentflow.execution.cache.part_names import code_part, settings_part
 from agentflow.execution.cache.reasons import CHANGED
-from agentflow.execution.module_variables.remembered import Remembered, memos_named, remembered_by
+from agentflow.execution.module_variables.remembered import (
+    Remembered,
+    has_plain_keys,
+    memos_named,
+    remembered_by,
+)
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach
 from agentflow.serialization.pickling import kept_cache
 
-_READER: Final = re.compile(
-    r"(?:\b|_)(?:open|read|load|scan)|(?:read|[fF]ile|glob|dir|[dD]ataset|txt|_map)\b"
-    r"|\b(?:connect|duckdb|exists|getmtime|getsize|parse|stat|subprocess|walk)\b"
-)
-"""Matches the names in code that may use a file. A helper that only computes, or makes a client, has none."""
-
-_FILES: Final = "outside a task, whose files were not observed"
+_FILES: Final = "a time when its files were not observed, such as outside a task"
 _VARIABLES: Final = "outside a task, when its variables may have been different"
 _OTHER_VARIABLES: Final = "a time when its variables were different"
 _HELPER: Final = "a time when a helper of its own may have been out of date"
@@ -57,8 +56,8 @@ class Inputs(NamedTuple):
     reads_environment: bool
     has_helpers: bool
     """Whether it has met a `functools.cache` function."""
-    is_opaque: bool
-    """Whether it has met a package that may open files in native code."""
+    only_computes: bool
+    """Whether all that it has met is known to use no file."""
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
@@ -77,6 +76,7 @@ class Memo:
     names: tuple[str, ...]
     """The `memo_name` of that function."""
     reads_files: bool
+    """False only if it is known to only compute."""
     reads_variables: bool
     inputs: Inputs
     loader: tuple[Name, bytes] | None
@@ -114,7 +114,10 @@ class Memo:
     @property
     def is_in_key(self) -> bool:
         """Whether the key has all of its value, so that it does not matter from what that was made."""
-        return self.settings is not None and self.settings.is_whole
+        if self.settings is None or not self.settings.is_whole:
+            return False
+        # Edited settings are compared in every process, but the key has only the program's own clients.
+        return bool(self.settings.edited) or self.helper is not None
 
     def note_change(self) -> None:
         """Distrust the helper if its inputs have changed while tasks were running, which may have filled it."""
@@ -155,9 +158,8 @@ def memo_of(
     definitions = tuple(definition_of(func.__code__) for func in own[-1:])  # below any other decorators
     KNOWN_MEMOS.update(definitions)
     names, called = _names_and_callees(own, functions)
-    reads_files = bool(_READER.search(" ".join(names)))
     # The survey cannot follow a call on an argument, such as `self.path()`.
-    takes_arguments = any(func.__code__.co_argcount or func.__code__.co_kwonlyargcount for func in own)
+    takes_arguments = any(_has_parameters(func.__code__) for func in own)
     methods = [func for func in called if "." in func.__qualname__.rpartition(">.")[2] and takes_arguments]
     inputs = survey([fn, *methods])
     holders = {}
@@ -167,8 +169,9 @@ def memo_of(
                 holders[id(holder)] = weakref.ref(holder), survey(attributes)
     own_names = {code_part(func.__code__.co_qualname.rpartition(">.")[2]) for func in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
-    may_read_files = reads_files or inputs.is_opaque
-    if is_loader and not (noted or may_read_files or (inputs.has_helpers and reads_variables)):
+    # An argument may be an object that reads files. Those of a `functools.cache` function are examined when it is used.
+    reads_files = not inputs.only_computes or (is_loader and takes_arguments)
+    if is_loader and not (noted or reads_files or (inputs.has_helpers and reads_variables)):
         return None  # a loader runs again by itself when its variables change
 
     def is_unchanged() -> bool:
@@ -191,6 +194,10 @@ def memo_of(
         holders=holders,
         is_unchanged=is_unchanged,
     )
+
+
+def _has_parameters(code: CodeType) -> bool:
+    return bool(code.co_argcount or code.co_kwonlyargcount or code.co_flags & (CO_VARARGS | CO_VARKEYWORDS))
 
 
 def _settings_of(
@@ -311,7 +318,7 @@ class MemoUse:
             *(memo for memo, cache, _, runs, _ in self._used if _counts(cache).runs != runs),
             *(memo for memo, name, loads in self._loaders if count_loads(name) != loads),
         ]
-        return [name for memo in have_run if memo.inputs.is_opaque or memo.reads_files for name in memo.names]
+        return [name for memo in have_run if memo.reads_files for name in memo.names]
 
     def suspect_load(self) -> str:
         """Return the reason if a loader cannot be trusted any more, or "". The call may have waited for another thread's load."""
@@ -344,7 +351,7 @@ class MemoUse:
         with _lock:
             history, counts = _histories.setdefault(cache, _History()), _counts(cache)
             if not history.users:
-                _catch_up(history, memo, counts)
+                _catch_up(history, memo, cache, counts)
             history.users += 1
             suspect_period = history.suspect_period or _change(history, memo)
         self._used.append((memo, cache, history, counts.runs, bool(suspect_period)))
@@ -381,7 +388,7 @@ def _suspect_period_of_loader(memo: Memo) -> str:
     return _HELPER if has_helpers and (version.has_unobserved or version.has_uncacheable) else ""
 
 
-def _catch_up(history: _History, memo: Memo, counts: _Counts) -> None:
+def _catch_up(history: _History, memo: Memo, cache: Any, counts: _Counts) -> None:
     """Note what has happened to a helper while no observed call was using it."""
     if not counts.runs:
         history.memo, history.suspect_period = detached(memo), ""
@@ -389,7 +396,7 @@ def _catch_up(history: _History, memo: Memo, counts: _Counts) -> None:
         return
     is_new, has_run = _is_refilled(history, counts), _has_run(history, counts)
     history.has_unobserved |= has_run
-    if has_run and memo.reads_files:
+    if has_run and (memo.reads_files or not has_plain_keys(cache)):
         history.suspect_period = _FILES
     elif is_new and _may_differ(memo):
         history.suspect_period = _VARIABLES

@@ -10,7 +10,7 @@ import os
 import time
 import weakref
 from collections.abc import Mapping, Sequence
-from pathlib import Path, PurePath
+from pathlib import PurePath
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -25,13 +25,11 @@ from agentflow.execution.cache.observing.environment import Lookups, observe_env
 from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
 from agentflow.execution.cache.observing.file_log import FileLog
 from agentflow.execution.cache.observing.folder_watch import WATCH, Window
-from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
-from agentflow.execution.cache.observing.journal import Journal, PendingFacts, pending_facts, replay
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import Memo, MemoUse
-from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, bypasses_hook, listener
+from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook, listener
 from agentflow.execution.cache.observing.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.global_state.numpy_generator import NUMPY
@@ -39,23 +37,15 @@ from agentflow.execution.submission.joint_calls import items_and_constants
 from agentflow.introspection.clock import word_for_now
 
 
-def _stop_watching_later(patches: Patches) -> None:
+def _patch_os(patches: Patches) -> None:
+    observe_environment(patches)
     patches.undo_later(WATCH, WATCH.stop)
 
 
-PATCHES: Final = Hooks(
-    for_files=HookSet(FILE_HOOKS, {"os": _stop_watching_later}),
-    for_cache=HookSet(CACHE_HOOKS, {NUMPY: observe_numpy, "os": observe_environment}),
-)
+PATCHES: Final = Hooks([FILE_HOOKS, CACHE_HOOKS], {NUMPY: observe_numpy, "os": _patch_os})
 
 HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""
-
-_SCALARS: Final = frozenset({str, int, float, bool, type(None), type(Path())})
-"""The types of arguments that neither hold a reader nor belong to a package that may open files in native code."""
-
-FEW_USES: Final = 8
-"""The facts of a call with more entries in its journal are worked out when it ends."""
 
 _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed; call {0}() by its name"
 _DECLARE: Final = "write af.File(path) for each, as an argument or in the function"
@@ -65,8 +55,7 @@ _DECLARE: Final = "write af.File(path) for each, as an argument or in the functi
 class Findings(msgspec.Struct, frozen=True, array_like=True):
     """The facts on which a result depends, the reason if it must not be stored, and the reason if it is random."""
 
-    facts: tuple[Fact, ...] | PendingFacts = ()
-    """They are pending only until they are stored or sent."""
+    facts: tuple[Fact, ...] = ()
     uncacheable_reason: str = ""
     randomness: str = ""
     has_chart: bool = False
@@ -123,7 +112,7 @@ class _CombinedHints(msgspec.Struct, frozen=True):
     unhooked: str
     may_read_clock: bool
     uses_random: bool
-    mentions_files: bool
+    has_path: bool
     is_opaque: bool
     names: list[str]
     memos: list[str]
@@ -138,7 +127,7 @@ class _CombinedHints(msgspec.Struct, frozen=True):
             unhooked=next((hint.unhooked for hint in hints if hint.unhooked), ""),
             may_read_clock=any(hint.clocks or hint.parses_dates for hint in hints),
             uses_random=any(hint.uses_random for hint in hints),
-            mentions_files=any(hint.mentions_files for hint in hints),
+            has_path=any(hint.has_path for hint in hints),
             is_opaque=any(hint.is_opaque for hint in hints),
             names=[name for hint in hints for name in hint.names],
             memos=[name for hint in hints for name in hint.memos],
@@ -147,28 +136,22 @@ class _CombinedHints(msgspec.Struct, frozen=True):
         )
 
 
-_NO_FUNCTION: Final[tuple[object, _CombinedHints]] = None, _CombinedHints.of(())
-
-
 class BatchObserver:
     """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
 
     def __init__(self) -> None:
         self._summaries: dict[int, _CombinedHints] = {}
-        """By the `id` of their hints. Calls that share their hints are either all cached or all not."""
-        self.plain: tuple[object, _CombinedHints] = _NO_FUNCTION
-        """The latest function whose calls need nothing but the hooks, with its hints."""
+        """By the `id` of their hints."""
 
-    def prepare(self, hints: Sequence[Hints], is_cached: bool) -> _CombinedHints:
+    def prepare(self, hints: Sequence[Hints]) -> _CombinedHints:
         """Have the hooks in place for a call, and combine its hints."""
         summary = self._summaries.get(id(hints))
         if summary is None or PATCHES.may_vanish:
-            PATCHES.hold(self, is_cached=is_cached)
+            PATCHES.hold(self)
         return summary or self._summaries.setdefault(id(hints), _CombinedHints.of(hints))
 
     def close(self) -> None:
         """Release the hooks."""
-        self.plain = _NO_FUNCTION
         if self._summaries:
             PATCHES.release(self, lingers=True)
 
@@ -184,16 +167,13 @@ class Observation:
         The call.
     hints : sequence of Hints
         Those of its code.
-    is_cached : bool
-        False if only `reuse=` may need the findings. Most runs are never reused, so their files are
-        hashed only where a stamp cannot be trusted.
     batch : BatchObserver, optional
         That of its batch, unless it runs alone.
 
     Attributes
     ----------
-    journal : Journal
-        The latest uses of files, which `files` has yet to take over.
+    draws : Draws
+        The randomness of the call.
     program : str
         The name of the first program that the user's code has started, or "".
     """
@@ -209,78 +189,42 @@ class Observation:
     _own_batch: BatchObserver | None = None
     _declared: frozenset[str] = frozenset()
     program = ""
-    _began = 0.0
 
     def __init__(
-        self,
-        call: functools.partial[Any],
-        hints: Sequence[Hints],
-        is_cached: bool = True,
-        batch: BatchObserver | None = None,
+        self, call: functools.partial[Any], hints: Sequence[Hints], batch: BatchObserver | None = None
     ) -> None:
-        self.is_cached = is_cached
+        if listener.get() is not None:  # a worker's thread may have been started by a task
+            listener.set(None)
         self.is_open = True
-        self.journal: Journal = {}
         self._call = call
         if batch is None:
             batch = self._own_batch = BatchObserver()
-        # The items of a map over paths or numbers need no more preparation than the previous one did.
-        function, code = batch.plain
-        is_like_previous = call.func is function and code.hints is hints
-        if is_like_previous and not call.keywords and _SCALARS.issuperset(map(type, call.args)):
-            self._code = code
-            self._arguments: Sequence[Any] = call.args
-        else:
-            self._prepare(hints, batch)
-        listener.set(self)
-
-    def _prepare(self, hints: Sequence[Hints], batch: BatchObserver) -> None:
-        """Do what has to precede the call, apart from listening to the hooks."""
-        if listener.get() is not None:  # a worker's thread may have been started by a task
-            listener.set(None)
-        call = self._call
-        code = self._code = batch.prepare(hints, self.is_cached)
+        code = self._code = batch.prepare(hints)
         reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
         self.uncacheable_reason = reason or code.uncacheable_reason
         arguments = leaves(items_and_constants(call))
         # The others are not kept, since the call may free the items of a list.
         self._arguments = [each for each in arguments if issubclass(type(each), (str, PurePath))]
-        unhooked = code.unhooked
-        if hints and not self.is_cached and (unhooked or any(map(bypasses_hook, call.args))):
-            unhooked = self.notice(lambda _: hook_readers(call, hints), (), {})
-        if unhooked or bypasses_hook(call.func):
-            self.uncacheable_reason = _UNHOOKED.format(unhooked or call.func.__name__)
-        if self.is_cached:
-            self.draws = Draws(code.uses_random)
+        readers = filter(bypasses_hook, (function_in(call.func), *arguments))
+        if unhooked := code.unhooked or next((reader.__name__ for reader in readers), ""):
+            self.uncacheable_reason = _UNHOOKED.format(unhooked)
+        self.draws = Draws(code.uses_random)
         if code.reading_memos:
             self._memo_use = MemoUse(code.reading_memos)
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
-        is_native = code.is_opaque or is_opaque(function_in(call.func))
-        if code.mentions_files or code.names or may_hold_path(arguments):
-            try:
-                self._begin(arguments, is_native)
-            except Exception as error:
-                self.uncacheable_reason = _unobserved(error)
-        checks_each_call = code.may_read_clock or code.unhooked or code.reading_memos or PATCHES.may_vanish
-        if not (self.is_cached or is_native or checks_each_call or self.uncacheable_reason):
-            batch.plain = call.func, code
+        try:
+            self._begin(arguments)
+        except Exception as error:
+            self.uncacheable_reason = _unobserved(error)
+        listener.set(self)
 
     @property
     def files(self) -> FileLog:
-        """The files that the call has used so far. Most short calls need only the journal, so this is made on demand."""
+        """The files that the call has used so far. Most calls use none, so this is made on demand."""
         if self._files is None:
-            self._files = vars(self).setdefault("_first_files", FileLog(hashes=self.is_cached))
-        if self.journal:
-            replay(self.journal, self._files)
+            self._files = vars(self).setdefault("_first_files", FileLog())
         return self._files
-
-    @functools.cached_property
-    def draws(self) -> Draws:
-        """The randomness of the call. Without a cache it does not matter, but another cluster's hooks may ask for it."""
-        ignored = Draws(False, checks_torch=False)
-        ignored.close(None)
-        return ignored
 
     @functools.cached_property
     def catalogs(self) -> Catalogs:
@@ -317,11 +261,10 @@ class Observation:
     def watch(self, places: Sequence[str] = (), program: str = "") -> None:
         """Watch folders for the rest of the call, because native code or another process works for it. The user may have named its `program`."""
         self._note_named_files()
-        if program or self._code.mentions_files:
-            window = self._open_window()
-            WATCH.widen(window, places)
-            window.has_program |= bool(program)
-            self.program = self.program or program
+        window = self._open_window()
+        WATCH.widen(window, places)
+        window.has_program |= bool(program)
+        self.program = self.program or program
 
     def note_clock(self, clock: str) -> None:
         """Note that the call asks for the date or time."""
@@ -331,10 +274,6 @@ class Observation:
         """Stop observing, and return the findings, given the call's result."""
         self.is_open = False
         try:
-            if self.is_cached:
-                return self._conclude(value)
-            if len(self.journal) <= FEW_USES and (pending := self._pending_facts()) is not None:
-                return Findings(pending, self.uncacheable_reason or PATCHES.uncacheable_reason)
             return self._conclude(value)
         except Exception as error:
             return Findings(uncacheable_reason=_unobserved(error))
@@ -347,27 +286,24 @@ class Observation:
             if self._own_batch is not None:
                 self._own_batch.close()
 
-    def _begin(self, arguments: list[Any], is_native: bool) -> None:
-        """Find the files that the arguments declare, and watch folders if native code may open others."""
+    def _begin(self, arguments: list[Any]) -> None:
+        """Note the files that the call names, and watch folders if native code may open others."""
+        is_native = self._code.is_opaque or is_opaque(function_in(self._call.func))
         for argument in arguments:
             if type(argument) is File:
                 self._declared |= {os.path.abspath(argument)}
             is_native = is_native or (type(argument) is not str and is_opaque(argument))
-        # Most calls open their files through a hook. For `reuse=`, the rest can wait until native code runs or the call ends.
-        if self.is_cached:
+        if self._code.names or may_hold_path(self._arguments):
             self._note_named_files()
-        if is_native and (self._code.mentions_files or self._note_named_files() or any(places_in(arguments))):
+        if is_native:
             self._open_window()
-
-    def _given_names(self) -> list[str]:
-        """Return the names of files among the arguments."""
-        return [str(argument) for argument in self._arguments if is_file_name(argument)]
 
     def _note_named_files(self) -> list[str]:
         """Note the files that the call's arguments and code name, once. Return the paths of the former."""
         if self._named is None:
             files = self.files
-            self._named = list(filter(None, map(files.path_of, self._given_names())))
+            given = map(str, filter(is_file_name, self._arguments))
+            self._named = list(filter(None, map(files.path_of, given)))
             for path in (*self._named, *filter(None, map(files.path_of, self._code.names))):
                 files.name(path)
         return self._named
@@ -378,18 +314,13 @@ class Observation:
             places += [place for hint in self._code.hints for place in hint.places]
             paths = [*self._note_named_files(), *map(os.path.abspath, places)]
             window = WATCH.open(name_of(self._call.func), paths)
+            window.has_path = self._code.has_path or bool(paths)
             self._window = vars(self).setdefault("_first_window", window)
             if window is not self._window:  # another thread of the call was faster
                 WATCH.close(window)
             elif self._memo_use is not None:
                 LOADS.add(window, self._memo_use.native_loads)
         return self._window
-
-    def _pending_facts(self) -> PendingFacts | None:
-        """Return the call's facts if its journal is all that matters."""
-        if self._files is not None or self.is_cached or self._code.memos or self._declared:
-            return None
-        return pending_facts(self.journal, (*self._arguments, *self._code.names))
 
     def _conclude(self, value: Any) -> Findings:
         if self._window is not None:
@@ -400,16 +331,12 @@ class Observation:
             mismatch, made = self._memo_use.check_settings()
             reason = reason or self._memo_use.suspect_load() or mismatch
             settings = tuple(made.items())
-        if len(self.journal) > FEW_USES and (pending := self._pending_facts()) is not None:
-            return Findings(tuple(pending), reason)
         memos = self._code.memos
-        randomness = self.draws.close(value) if self.is_cached else ""
-        if self.is_cached and not (self._files or self.journal or memos):
+        randomness = self.draws.close(value)
+        if not (self._files or memos):
             return Findings((), reason, randomness, self.has_chart, settings=settings)
-        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE if self.is_cached else 0.0
+        spare_secs = (time.monotonic() - self._began) * HASHING_SHARE
         files = self.files
-        if not all(map(files.has_read, self._given_names() + self._code.names)):
-            self._note_named_files()
         facts, change = files.close(memos, self._window)
         if change and self._memo_use is not None:
             change = self._memo_use.outdated_file() or change

@@ -7,16 +7,13 @@ from typing import Any, Protocol
 
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.journal import Journal
 from agentflow.execution.cache.observing.patches import Hook
 from agentflow.execution.cache.observing.randomness import Draws
 
 
 class Observer(Protocol):
-    """The part of `Observation` that hooks and shortcuts use."""
+    """The part of `Observation` that hooks use."""
 
-    is_cached: bool
-    journal: Journal
     uncacheable_reason: str
     has_chart: bool
     declares_files: bool

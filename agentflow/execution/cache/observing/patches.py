@@ -11,13 +11,12 @@ from __future__ import annotations
 import contextlib
 import copyreg
 import functools
-import operator
 import pkgutil
 import sys
 import types
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextvars import ContextVar
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from agentflow._util.live_handles import USES_HANDLE
 from agentflow._util.patching import Patches
@@ -29,17 +28,7 @@ Hook: TypeAlias = Callable[..., Any]
 """Takes the listener's observation and the arguments. It may return a decorator, to make the call itself."""
 
 
-class WithShortcut(NamedTuple):
-    """A hook of a native function, and a cheaper way to observe its usual calls.
-
-    `shortcut(observation, hook, function, args, kwargs)` makes the call. A stand-in for the function gets only the hook.
-    """
-
-    hook: Hook
-    shortcut: Callable[[Any, Hook, Any, tuple[Any, ...], dict[str, Any]], Any]
-
-
-HookTable: TypeAlias = Mapping[str, Mapping[str, Hook | WithShortcut]]
+HookTable: TypeAlias = Mapping[str, Mapping[str, Hook]]
 """By module, and then by dotted names that are separated by spaces."""
 
 listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
@@ -66,34 +55,44 @@ def note_handle_use() -> None:
 
 
 class Hooks:
-    """The hooks of this process: those that any observed call needs, and those that only a cache needs.
+    """The hooks of this process. All are removed together, when the last holder has released them.
 
-    All are removed together, when the last holder has released them. Any thread may use it.
+    Any thread may use it, and the lock of `Patches` guards its changes.
+
+    Parameters
+    ----------
+    hooks : sequence of HookTable
+    extras : mapping
+        By module, a function that patches it in its own way.
+
+    Attributes
+    ----------
+    uncacheable_reason : str
+        The reason not to store any result, if a function could not be hooked.
     """
 
-    def __init__(self, for_files: HookSet, for_cache: HookSet) -> None:
-        self._for_files = for_files
-        self._for_cache = for_cache
+    def __init__(self, hooks: Sequence[HookTable], extras: Mapping[str, Callable[[Patches], None]]) -> None:
+        self.uncacheable_reason = ""
+        self._hooks: dict[str, dict[str, Hook]] = {}
+        for table in hooks:
+            for module, of_module in table.items():
+                self._hooks.setdefault(module, {}).update(of_module)
+        self._extras = extras
         self._patches = Patches()
-
-    @property
-    def uncacheable_reason(self) -> str:
-        """The reason not to store any result, if a function could not be hooked."""
-        return self._for_files.uncacheable_reason or self._for_cache.uncacheable_reason
+        self._foreign: dict[tuple[str, str], Any] = {}
+        """The hooked functions that may be another library's patches, by module and dotted name."""
 
     @property
     def may_vanish(self) -> bool:
         """Whether another library may remove a hook with its own patch. The next `hold` repairs that."""
-        return bool(self._for_files.foreign or self._for_cache.foreign)
+        return bool(self._foreign)
 
-    def hold(self, holder: Hashable, *, is_cached: bool = True) -> None:
+    def hold(self, holder: Hashable) -> None:
         """Put the hooks in place, and keep them until `release`."""
         self._patches.hold(holder)
         try:
             follow_threads(self._patches)
-            self._for_files.install(self._patches)
-            if is_cached:
-                self._for_cache.install(self._patches)
+            self._install(self._patches)
         except BaseException:
             self._patches.release(holder)
             raise
@@ -107,43 +106,19 @@ class Hooks:
         self._patches.release(holder)
 
     @contextlib.contextmanager
-    def held(self, *, lingers: bool = False, is_cached: bool = True) -> Iterator[None]:
+    def held(self, *, lingers: bool = False) -> Iterator[None]:
         """Keep the hooks in place within a block, and then `release` them."""
-        self.hold(holder := object(), is_cached=is_cached)
+        self.hold(holder := object())
         try:
             yield
         finally:
             self.release(holder, lingers=lingers)
 
-
-class HookSet:
-    """Hooks that are installed together. The lock of `Patches` guards its changes.
-
-    Parameters
-    ----------
-    hooks : HookTable
-    extras : mapping
-        By module, a function that patches it in its own way.
-
-    Attributes
-    ----------
-    uncacheable_reason : str
-        Set if a function could not be hooked.
-    foreign : dict
-        The hooked functions that may be another library's patches, by module and dotted name.
-    """
-
-    def __init__(self, hooks: HookTable, extras: Mapping[str, Callable[[Patches], None]]) -> None:
-        self.uncacheable_reason = ""
-        self.foreign: dict[tuple[str, str], Any] = {}
-        self._hooks = hooks
-        self._extras = extras
-
-    def install(self, patches: Patches) -> None:
+    def _install(self, patches: Patches) -> None:
         """Hook the modules that are imported, and the others when they are, for as long as some patches last."""
         patch = types.MethodType(self._patch, patches)  # unlike a partial, it equals that of an earlier call
         patches.patch_modules(self._hooks, patch)
-        for place, target in self.foreign.copy().items() if self.foreign else ():
+        for place, target in self._foreign.copy().items() if self._foreign else ():
             # A patch that was there before ours takes the hook with it when it is removed.
             if _find(*place)[1] is not target:
                 patches.once(object(), patch, [place[0]])
@@ -172,29 +147,25 @@ class HookSet:
             is_fake = not isinstance(sys.modules.get(name), types.ModuleType)  # as under pyfakefs
             for path in " ".join(self._hooks[name]).split():
                 if _is_foreign(target := _find(name, path)[1], name) or is_fake:
-                    self.foreign[name, path] = target
+                    self._foreign[name, path] = target
                 else:
-                    self.foreign.pop((name, path), None)
+                    self._foreign.pop((name, path), None)
 
     def _reset(self) -> None:
         self.uncacheable_reason = ""
-        self.foreign.clear()
+        self._foreign.clear()
 
 
-def _hook(
-    patches: Patches, module: str, path: str, entry: Hook | WithShortcut, proxies: dict[int, Proxy]
-) -> None:
+def _hook(patches: Patches, module: str, path: str, hook: Hook, proxies: dict[int, Proxy]) -> None:
     """Hook one function. Add its `Proxy` to `proxies` if that has yet to replace it in the variables of modules."""
     owner, target = _find(module, path)
     if target is None:  # this version does not have it, so nothing calls it
         return
-    hook, shortcut = entry if isinstance(entry, WithShortcut) else (entry, None)
     if type(target) is types.FunctionType:
         patches.once(target, divert, patches, target, functools.partial(_choose, hook))
         return
     proxy = _proxy_of(target, f"{module}:{path}")
     proxy.hook = hook
-    proxy.shortcut = shortcut if type(target) is types.BuiltinFunctionType else None
     if "." in path:
         patches.set_attribute(owner, path.rpartition(".")[2], proxy)
         return
@@ -320,16 +291,12 @@ class Proxy:
     def __init__(self, original: Any, address: str) -> None:
         functools.update_wrapper(self, original, updated=())
         self.hook: Hook | None = None
-        self.shortcut: Callable[..., Any] | None = None
         self._address = address
         self._needs_caller = address.startswith(_READS_CALLERS_VARIABLES)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the wrapped function, or what the hook chooses in its place."""
         __tracebackhide__ = True
-        observation = listener.get()
-        if self.shortcut and observation is not None and observation.is_open:
-            return self.shortcut(observation, self.hook, self.__wrapped__, args, kwargs)
         call = _choose(self.hook, self.__wrapped__, args, kwargs)
         if not self._needs_caller:
             return call(*args, **kwargs)
@@ -385,12 +352,9 @@ def original_of(thing: Any) -> Any:
     return thing.__wrapped__ if type(thing) is Proxy else thing
 
 
-def hooked(thing: Any) -> Any:
-    """Return the `Proxy` of a native function, a tuple with those of its items, and anything else as it is."""
-    if type(thing) is not tuple:
-        return _proxies.get(id(thing), thing)
-    items = tuple(map(hooked, thing))
-    return thing if all(map(operator.is_, items, thing)) else items
+def hooked_natives() -> list[Any]:
+    """List the native functions for which `bypasses_hook` holds."""
+    return [proxy.__wrapped__ for proxy in list(_proxies.values()) if bypasses_hook(proxy.__wrapped__)]
 
 
 def bypasses_hook(thing: Any) -> bool:

@@ -52,14 +52,6 @@ def folder_for(name: str) -> bytes:
     return b"" if is_absolute else os.getcwdb()  # unlike `os.getcwd`, it has no hook
 
 
-def is_plain(name: str) -> bool:
-    """Return whether a text is a local path whose `data_path` is the same file, and can be worked out later."""
-    # "a.csv/" is not found, unlike "a.csv".
-    if len(name) > _MAX_PATH or name[-1:] in "/." or "://" in name:
-        return False
-    return ".." not in name or not climbs(name)
-
-
 def climbs(name: str) -> bool:
     """Return whether ".." may follow a symbolic link in a path, and so not lead back. The working directory has no links."""
     return ".." in name.lstrip("./")

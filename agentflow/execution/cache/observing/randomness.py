@@ -46,12 +46,12 @@ class Draws:
     The call's threads share it, and change its fields in single operations.
     """
 
-    def __init__(self, uses_random: bool, *, checks_torch: bool = True) -> None:
+    def __init__(self, uses_random: bool) -> None:
         self.unseeded = ""
         """What it has drawn from, apart from the global generators."""
         self.identifiers: list[str] = []
         """The beginnings of the random identifiers that it made. They count only if the result shows one."""
-        self.torch = TorchDraws(is_trusted=not checks_torch)
+        self.torch = TorchDraws()
         self._before: dict[str, object] = {}
         self._seeded: set[str] = set()
         self._has_drawn_before_seed = False

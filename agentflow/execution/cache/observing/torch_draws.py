@@ -80,14 +80,14 @@ _CHANGES: Final = _Changes()
 class TorchDraws:
     """One call's use of the generator. The call's threads share it, and change its fields in single operations."""
 
-    def __init__(self, *, is_trusted: bool) -> None:
-        self._is_seeded = is_trusted  # then no draw counts, and none is looked for
+    def __init__(self) -> None:
+        self._is_seeded = False  # once it is, no draw counts, and none is looked for
         self._drew_before_seed = False
         self._initialized: dict[int, Any] = {}
         """The tensors that hold unseeded initial weights, by `id`."""
         self._expected = 0
         self._turns: int | None = 0
-        if not is_trusted and "torch" in sys.modules:
+        if "torch" in sys.modules:
             with LOCK:
                 self._expected, self._turns = _CHANGES.count(), turns_of_others()
 

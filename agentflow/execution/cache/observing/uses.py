@@ -1,4 +1,4 @@
-"""What a call of `open` or `os.stat` means for a result."""
+"""What a call of `os.stat` means for a result."""
 
 from __future__ import annotations
 
@@ -14,10 +14,8 @@ PATH_MODULES: Final = frozenset({"genericpath", "ntpath", "os", "pathlib", "posi
 
 
 class Use(enum.IntEnum):
-    """What a call does with a path by `open` or `os.stat`."""
+    """What a call does with a path by `os.stat`."""
 
-    READ = enum.auto()
-    WRITE = enum.auto()
     MEASURE = enum.auto()
     """The user's code asks for its size or its times."""
     TEST = enum.auto()
@@ -28,11 +26,10 @@ class Use(enum.IntEnum):
     """Another library does so, and may go on to open it in native code."""
 
 
-READ, WRITE, MEASURE, TEST, FIND, FIND_TO_OPEN = Use
+MEASURE, TEST, FIND, FIND_TO_OPEN = Use
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
 ASPECT_OF_USE: Final = {
-    READ: Aspect.CONTENTS,
     MEASURE: Aspect.METADATA,
     **dict.fromkeys((TEST, FIND, FIND_TO_OPEN), Aspect.EXISTENCE),
 }
