@@ -77,8 +77,8 @@ from .errors import TimedOut as TimedOut
 from .errors import Unknown as Unknown
 from .errors import Unpicklable as Unpicklable
 from .errors import UpstreamFailed as UpstreamFailed
-from .execution.cache.fingerprints.cache_key import cache_key as cache_key
-from .execution.cache.fingerprints.files import File as File
+from .execution.fingerprints.cache_key import cache_key as cache_key
+from .execution.fingerprints.files import File as File
 from .execution.task_context.current_task import CurrentTask as CurrentTask
 from .execution.task_context.current_task import current_task as current_task
 from .execution.task_context.once_per_process import once_per_process as once_per_process

@@ -5,11 +5,11 @@ import pickle
 from pathlib import Path
 
 import pytest
+from agentflow.execution.cache.fingerprints.code_origin import installed_name
 
 import agentflow as af
 from agentflow._compat import MOVED
 from agentflow.core.values.snapshots import StateSaver
-from agentflow.execution.cache.fingerprints.code_origin import installed_name
 
 
 @pytest.mark.parametrize("old", MOVED)

@@ -1,7 +1,8 @@
-"""Identifies agents and clients of the key-value store for the layers below theirs."""
+"""Identifies agents, clients of the key-value store and the objects of engines for the layers below theirs."""
 
 from __future__ import annotations
 
+import sys
 import weakref
 from typing import Final
 
@@ -11,6 +12,10 @@ USES_HANDLE: Final = "it uses an agent or the key-value store"
 
 class LiveHandle:
     """An object whose state stays in the program that created it. Other processes get a proxy, never a copy."""
+
+
+class EngineObject:
+    """A part of a Dask graph, or a future of Dask or Ray, among the arguments of a call. A copy of it would not work."""
 
 
 _handles: Final[weakref.WeakValueDictionary[int, LiveHandle]] = weakref.WeakValueDictionary()
@@ -25,3 +30,12 @@ def register_handle(handle: LiveHandle) -> None:
 def has_handles() -> bool:
     """Return whether this process has any handle."""
     return bool(_handles)
+
+
+_FUTURE_CLASSES: Final = {"distributed": "Future", "ray": "ObjectRef"}
+
+
+def future_types() -> tuple[type, ...]:
+    """Return the future classes of the engines that this process has imported."""
+    found = (getattr(sys.modules.get(module), name, None) for module, name in _FUTURE_CLASSES.items())
+    return tuple(filter(None, found))

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from typing import Final, Protocol
 
+from agentflow.execution.launching.launcher import RunnerLauncher
 from agentflow.execution.telemetry.losses import Losses
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.telemetry.usage import (
@@ -19,7 +20,6 @@ from agentflow.execution.telemetry.usage import (
     sample_runner,
     sample_threads,
 )
-from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.task_output.live_output import LiveOutput
 

@@ -125,3 +125,24 @@ def _start_of_name(text: str, earliest: int, end: int, chars: str) -> int:
     """Return where the run of these characters begins that ends at a position."""
     start = max(earliest, end - _NAME_CHARS)
     return start + len(text[start:end].rstrip(chars))
+
+
+MAX_ERROR_CHARS: Final = 20_000
+"""The number of characters that are kept of an exception's message and of its traceback."""
+
+
+def shorten(text: str, limit: int = MAX_ERROR_CHARS) -> str:
+    r"""Mask the secrets in an error's text. If it is long, remove its middle and say how much was removed.
+
+    A traceback is most informative at its ends.
+
+    Examples
+    --------
+    >>> shorten("abcdefgh", limit=4)
+    'ab\n... 4 characters left out ...\ngh'
+    """
+    text = mask_secrets(text)  # first, since the cut may separate a secret from its name
+    if len(text) <= limit:
+        return text
+    half = limit // 2
+    return f"{text[:half]}\n... {len(text) - 2 * half} characters left out ...\n{text[-half:]}"

@@ -228,3 +228,19 @@ def checked_holders(key: str, holders: int) -> int:
             value=key,
         )
     return found
+
+
+def checked_locks(locks: tuple[str, ...], task: str) -> tuple[str, ...]:
+    """Validate a task's lock keys, and return them without duplicates in the global order of acquisition.
+
+    Examples
+    --------
+    >>> checked_locks(("b", "a", "b"), "load")
+    ('a', 'b')
+    """
+    for key in locks:
+        try:
+            checked_key(key)
+        except InvalidConfig as error:
+            raise InvalidConfig(f"locks of task {task!r}: {error}", field="locks", value=key) from None
+    return tuple(sorted(set(locks), key=str.encode))

@@ -22,7 +22,7 @@ from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.master import Master
 from agentflow.core.nodes.worker import Worker
 from agentflow.core.scheduling import TaskPriority
-from agentflow.execution.worker.launcher import RunnerLauncher
+from agentflow.execution.launching.launcher import RunnerLauncher
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally
 from agentflow.monitoring.metrics_counts import TraceCounts

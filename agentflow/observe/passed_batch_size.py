@@ -18,7 +18,7 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.core.task_ids import ParsedId, item_id
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.ids import TaskId
 from agentflow.introspection.lookup import is_a
 

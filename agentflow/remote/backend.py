@@ -19,11 +19,11 @@ from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOption
 from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
 from agentflow.errors import Closed, InvalidConfig, Refused
-from agentflow.execution.placement.placer import fixed_executor
+from agentflow.execution.launching.overdue import overdue_of_run
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.placer import fixed_executor
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import ClusterLocks
-from agentflow.execution.worker.overdue import overdue_of_run
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.objects import ObjectStore
 from agentflow.observe.explaining import Machines

@@ -16,11 +16,11 @@ from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.worker import Notice
 from agentflow.execution.admission.gate import AdmissionGate
-from agentflow.execution.placement.placer import fixed_executor
+from agentflow.execution.launching.launcher import RunnerLauncher
 from agentflow.execution.processes.importer import IMPORTER
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.placer import fixed_executor
 from agentflow.execution.worker.call_runner import CallRunner
-from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import ClusterLocks, UnsharedLocks
 from agentflow.executors import ExecutorSpec, ProcessRunner, Runner, runner_for
 from agentflow.executors.nested_processes import pickle_main_by_value

@@ -19,8 +19,9 @@ from importlib.machinery import ModuleSpec, PathFinder
 
 import agentflow
 from agentflow.errors.user_code import is_installed
-from agentflow.execution.processes.importer import IMPORTER, Source, is_current
+from agentflow.execution.processes.importer import IMPORTER, is_current
 from agentflow.execution.processes.run_code import RunCode
+from agentflow.execution.reach.local_code import Source
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.serialization.versions import python_here
 

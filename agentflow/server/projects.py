@@ -20,12 +20,13 @@ from agentflow._util.system.packages import Packages
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_library
-from agentflow.execution.processes.importer import IMPORTER, Source
+from agentflow.execution.launching.launcher import Activity
+from agentflow.execution.processes.importer import IMPORTER
 from agentflow.execution.processes.process_batch import forget_shipped
 from agentflow.execution.processes.run_code import RunCode, code_in, unpack_code
+from agentflow.execution.reach.local_code import Source
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.worker.call_tables import TABLE_CACHE_SECS
-from agentflow.execution.worker.launcher import Activity
 from agentflow.executors.variables import working_folder
 from agentflow.ids import AttemptId, NodeId, RunId
 from agentflow.objects.shared_files import SharedFiles

@@ -18,9 +18,9 @@ from agentflow.core.leases import LeaseEvent
 from agentflow.core.nodes.stops import SIGNAL_SECS
 from agentflow.core.nodes.worker import Leave, MemoryMeasured, Notice, Worker
 from agentflow.core.scheduling import HealthCheckConfig
+from agentflow.execution.launching.launcher import RunnerLauncher
 from agentflow.execution.telemetry.memory_load import MemoryReporter
 from agentflow.execution.telemetry.usage import UsageMeter, sample_processes
-from agentflow.execution.worker.launcher import RunnerLauncher
 from agentflow.execution.worker.locks import record_lease
 from agentflow.ids import AttemptId, NodeId
 from agentflow.locks.tally import LockTally

@@ -27,7 +27,7 @@ from agentflow.core.nodes.client import Command, Watch
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.errors import InvalidConfig, NoSuchTask
-from agentflow.execution.cache.keys import Repeats
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.ids import CLIENT, NodeId, RunId, TaskId
 from agentflow.observe.explaining import arrivals

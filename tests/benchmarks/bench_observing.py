@@ -29,9 +29,9 @@ import numpy as np
 import pandas as pd
 
 import agentflow as af
-from agentflow.execution.cache.observing import facts
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.observation import PATCHES, Observation
+from agentflow.execution.file_facts import facts
 
 WAYS = ("observed", "idle", "audit hook", "audit hook in C", "sys.setprofile")
 

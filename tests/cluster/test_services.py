@@ -16,7 +16,7 @@ import pytest
 from polling import SOON, async_until, until
 
 import agentflow as af
-from agentflow.execution.worker import shared_slots
+from agentflow.execution.launching import shared_slots
 from agentflow.executors import common_loop
 from agentflow.task_output import captured_output
 from agentflow.task_output.live_output import OutputBoard

@@ -9,7 +9,8 @@ from importlib.machinery import ModuleSpec, SourceFileLoader
 import pytest
 from polling import SOON, until
 
-from agentflow.execution.processes.importer import Importer, Source
+from agentflow.execution.processes.importer import Importer
+from agentflow.execution.reach.local_code import Source
 from agentflow.executors.import_watch import ImportWatch
 
 

@@ -115,8 +115,8 @@ def expendable(_shared_home, request):
 def moves_to_processes(monkeypatch):
     """Makes `executor="auto"` run the first batch of a function on a thread, and the others in processes."""
     from agentflow.execution.admission import pool
-    from agentflow.execution.placement import placer
     from agentflow.execution.placement.choice import Choice
+    from agentflow.execution.submission import placer
 
     def choose(costs, job, **_):
         return Choice.PROCESSES if costs.calls else Choice.UNMEASURED

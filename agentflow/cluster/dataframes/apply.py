@@ -31,7 +31,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.batches import EveryItem, map_in_batches
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of

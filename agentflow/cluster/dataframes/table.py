@@ -17,7 +17,7 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.core.task_ids import expander_id, joiner_id
 from agentflow.errors import AgentflowError
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.batches import InBatches, ItemResult, outcomes_in
 from agentflow.ids import TaskId
 from agentflow.objects.base import UNREAD

@@ -35,9 +35,9 @@ from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.errors.text_secrets import mask_secrets
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.serving import Serving
-from agentflow.execution.cache.unchanged import has_other_code
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.submission.marks import has_other_code
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.ids import CLIENT, AttemptId, RunId

@@ -17,7 +17,7 @@ from agentflow.cluster.streams.feeder import cancelled_if_interrupted, common_se
 from agentflow.core.scheduling import TaskHandle, Workflow
 from agentflow.errors import AgentflowError, MissingExtra, Refused, TaskFailed
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.engines.dask_tasks import DaskData
+from agentflow.execution.submission.dask_tasks import DaskData
 from agentflow.execution.task_context.call_streams import PLAIN_COPIES
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import TaskId

@@ -33,11 +33,11 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import AgentflowError, NoQuorum, Unknown
-from agentflow.execution.cache.keys import Repeats
-from agentflow.execution.engines.dask_tasks import DaskData, batch_execute_tasks
 from agentflow.execution.global_state.hooks import lend_turn_for
 from agentflow.execution.submission.batches import InBatches, as_yielded
+from agentflow.execution.submission.dask_tasks import DaskData, batch_execute_tasks
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.slot_lending import level_here

@@ -24,7 +24,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import item_id
 from agentflow.core.values.value_copies import library_of
 from agentflow.errors import Refused
-from agentflow.execution.engines.dask_tasks import DaskCall, DaskData, DaskNode
+from agentflow.execution.submission.dask_tasks import DaskCall, DaskData, DaskNode
 from agentflow.objects.sizes import size_bytes
 
 try:

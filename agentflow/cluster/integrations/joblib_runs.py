@@ -24,7 +24,6 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import item_id
-from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.joblib_calls import (
     CallBatch,
     Delayed,
@@ -34,6 +33,7 @@ from agentflow.execution.submission.joblib_calls import (
     unwrap,
     with_maps_by_name,
 )
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.call_streams import PLAIN_COPIES
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.sizes import size_bytes

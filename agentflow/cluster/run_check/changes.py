@@ -9,15 +9,15 @@ from agentflow.cluster.run_check.survey import Survey
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.lookup import find_entries
-from agentflow.execution.cache.observing.facts import Fact, describe_change
 from agentflow.execution.cache.run_facts import findings_of, needs_observation
 from agentflow.execution.cache.serving import checks_of
-from agentflow.execution.cache.unchanged import has_same_code, marks_of
 from agentflow.execution.cache.values import CachedValue
-from agentflow.execution.submission.arguments import unwrapped
-from agentflow.execution.submission.definitions import definitions_in, edited_names
+from agentflow.execution.file_facts.facts import Fact, describe_change
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.reach.definitions import definitions_in, edited_names
+from agentflow.execution.reach.wrappers import unwrapped
+from agentflow.execution.submission.marks import has_same_code, marks_of
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.executors.interpreter_settings import TIME_ZONE, InterpreterSettings
 

@@ -24,8 +24,8 @@ from agentflow.cluster.run_check.closeness import (
 )
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.values.value_copies import library_of
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.fingerprints.value_parts import ArrayData, Incomparable, parts_of
+from agentflow.execution.fingerprints.value_parts import ArrayData, Incomparable, parts_of
+from agentflow.execution.reach.local_code import is_local
 from agentflow.introspection.lookup import is_a
 from agentflow.introspection.reach import cells_of
 

@@ -29,19 +29,19 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import ObjectLost
-from agentflow.execution.cache.fingerprints.calls import code_digest
-from agentflow.execution.cache.values import loaded
+from agentflow.execution.fingerprints.calls import code_digest
 from agentflow.execution.global_state.numpy_generator import NUMPY, numpy_state
-from agentflow.execution.submission.arguments import shared_part, unwrapped
+from agentflow.execution.reach.wrappers import shared_part, unwrapped
 from agentflow.execution.submission.batches import outcomes_in
 from agentflow.execution.submission.compile import CallTable, split_workflow
+from agentflow.execution.submission.lazy_arguments import copy_call
 from agentflow.execution.task_context.call_streams import from_item
 from agentflow.execution.task_context.task_seeds import TaskSeeds
 from agentflow.execution.worker.async_objects import uses_async_objects
 from agentflow.execution.worker.attempt import Attempt, BatchContext
+from agentflow.execution.worker.cached_results import loaded
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.failures import report_of
-from agentflow.execution.worker.lazy_arguments import copy_call
 from agentflow.executors.common_loop import on_common_loop
 from agentflow.objects.copying import CopyContext
 

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Hashable, Iterable, Iterator
 from typing import Any, Final, TypeAlias
 
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.objects.copying import NEVER_COPIED
 
 DEPTH: Final = 4

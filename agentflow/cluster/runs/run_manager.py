@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from agentflow._util.live_handles import has_handles
+from agentflow._util.live_handles import future_types, has_handles
 from agentflow._util.system.garbage import CollectionWatcher
 from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
@@ -74,11 +74,9 @@ from agentflow.errors import (
     StorageFailed,
     Unknown,
 )
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.keys import KeyMaker, Repeats
+from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
-from agentflow.execution.cache.program_position import note_submission
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import (
     RunHints,
@@ -87,20 +85,22 @@ from agentflow.execution.cache.run_facts import (
     needs_observation,
     unobserved_tasks,
 )
-from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.cache.unstored import warn_of_no_cache
-from agentflow.execution.cache.values import CachedValue, is_evicted, loaded, put_hit
-from agentflow.execution.engines.future_arguments import future_types
-from agentflow.execution.engines.table_futures import mark_futures
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.reach.definitions import definitions_of, functions_in
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
-from agentflow.execution.submission.definitions import definitions_of, functions_in
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
+from agentflow.execution.submission.marks import CodeMarks, differing_part, marks_of, note_retry
+from agentflow.execution.submission.repeats import Repeats, note_submission
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
+from agentflow.execution.submission.table_futures import mark_futures
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.cached_results import is_evicted, loaded
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import level_here
@@ -502,7 +502,7 @@ class RunManager:
                 objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
                 if table.hints:
                     objects.put(("facts", key), True)
-            submission.cached_bytes = sum(put_hit(objects, attempt, hit) for attempt, hit in hits.items())
+            submission.cached_bytes = sum(hit.put(objects, attempt) for attempt, hit in hits.items())
         except StorageFailed as error:
             error.add_note(f"{request.flow.name!r} was not submitted")
             raise

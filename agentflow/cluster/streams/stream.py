@@ -39,8 +39,8 @@ from agentflow.core.scheduling.map_items import length_of
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.task_options import options_of_map
 from agentflow.errors import AgentflowError, InvalidConfig, Refused, TaskFailed, UpstreamFailed
-from agentflow.execution.cache.keys import Repeats
 from agentflow.execution.submission.batches import as_yielded
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.observe.waiting import JobCounts
 
 _log = logging.getLogger("agentflow")

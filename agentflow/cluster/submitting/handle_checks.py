@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Any
 
-from agentflow._util.live_handles import LiveHandle
+from agentflow._util.live_handles import LiveHandle, future_types
 from agentflow.backends.backend import Backend
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.errors import Unpicklable
-from agentflow.execution.engines.future_arguments import FutureArgument, future_types
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.future_arguments import FutureArgument
 from agentflow.serialization.pickling import find_pickled
 
 

@@ -25,15 +25,16 @@ from agentflow.core.scheduling.handles import find_handles
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.errors import ObjectLost, Unpicklable
-from agentflow.execution.cache.fingerprints.calls import code_digest
-from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.observing.observation import Findings, clock_reason
 from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.execution.cache.reused_items import item_keys
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
-from agentflow.execution.cache.unchanged import CodeMarks, unchanged, warn_computed_again
+from agentflow.execution.cache.unchanged import unchanged, warn_computed_again
 from agentflow.execution.cache.values import CachedValue, receipt_of
+from agentflow.execution.file_facts.facts import describe_change
+from agentflow.execution.fingerprints.calls import code_digest
 from agentflow.execution.submission.compile import CallTable, Keep, kept_tasks
+from agentflow.execution.submission.marks import CodeMarks
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
 

@@ -22,10 +22,7 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.reasons import REDEFINED
-from agentflow.execution.cache.unchanged import note_retry
-from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.compile import CallTable
-from agentflow.execution.submission.definitions import (
+from agentflow.execution.reach.definitions import (
     definitions_in,
     edited_names,
     functions_in,
@@ -33,6 +30,9 @@ from agentflow.execution.submission.definitions import (
     layers_of,
     superseded,
 )
+from agentflow.execution.reach.wrappers import Wrapper
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.marks import note_retry
 from agentflow.execution.submission.stored_flow import unpack_flow
 from agentflow.ids import TaskId
 from agentflow.objects.base import Key

@@ -20,12 +20,12 @@ from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.task_ids import ParsedId
-from agentflow.execution.submission.compile import CallTable
-from agentflow.execution.submission.definitions import (
+from agentflow.execution.reach.definitions import (
     Definitions,
     definitions_in,
     edited_names,
 )
+from agentflow.execution.submission.compile import CallTable
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.objects.base import Key
 from agentflow.observe.status.run_facts import Edit

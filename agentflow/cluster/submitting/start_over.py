@@ -35,10 +35,7 @@ from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepted_variables import unaccepted_changes
 from agentflow.execution.cache.accepting import is_acceptable
-from agentflow.execution.cache.entry_files import Entry, digest_of
-from agentflow.execution.cache.fingerprints.cache_key import function_in
-from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import SEED
 from agentflow.execution.cache.lookup import find_entries, stale_reason
 from agentflow.execution.cache.outdated import NAMED, Change, ChangeKind, changes_since, listed
@@ -46,9 +43,12 @@ from agentflow.execution.cache.plan import Plan
 from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
 from agentflow.execution.cache.versions import read_note
-from agentflow.execution.submission.arguments import Wrapper, unwrapped
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget
+from agentflow.execution.fingerprints.value_parts import Incomparable
+from agentflow.execution.reach.definitions import functions_in
+from agentflow.execution.reach.wrappers import Wrapper, function_in, unwrapped
 from agentflow.execution.submission.batches import InBatches
-from agentflow.execution.submission.definitions import functions_in
 from agentflow.execution.task_context.task_seeds import TaskSeed, seeds_of
 from agentflow.ids import TaskId
 from agentflow.introspection.cells import current_shell, variable_of

@@ -14,7 +14,7 @@ from agentflow.core.scheduling.signatures import keywords_of, name_of
 from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.batches import map_in_batches
 from agentflow.introspection.late_annotations import signature_of
 

@@ -12,11 +12,12 @@ from typing import NamedTuple
 
 import msgspec
 
-from agentflow.execution.cache.entry_files import Entry, digest_of
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.keys import KeyChecksums
-from agentflow.execution.cache.observing.facts import VARIABLE, Fact, holds, state_of
 from agentflow.execution.cache.versions import Note, read_note
+from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of
+from agentflow.execution.fingerprints.digests import digest_of
 
 
 # Stored in the cache as an array: the order of its fields must stay.

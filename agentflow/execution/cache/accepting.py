@@ -34,7 +34,7 @@ from agentflow.execution.cache.versions import (
     read_note,
     version_key,
 )
-from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.reach.wrappers import unwrapped
 
 _START_AGAIN: Final = "undo the edit, submit the earlier code once, edit it again, and call accept_edit"
 

@@ -17,13 +17,13 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
-from agentflow.execution.cache.fingerprints.value_hash import Budget
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.part_names import name_in
 from agentflow.execution.cache.set_up import replacing
 from agentflow.execution.cache.set_up_state import MEMO_FILES, SetUpState
-from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
+from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
+from agentflow.execution.fingerprints.part_names import name_in
+from agentflow.execution.fingerprints.value_hash import Budget
+from agentflow.execution.fingerprints.value_parts import Incomparable
+from agentflow.execution.reach.finding import ModuleVariable, is_imported
 from agentflow.task_output.log_records import process_id
 
 ENVIRONMENT: Final = ""

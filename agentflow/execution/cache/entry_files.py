@@ -6,7 +6,6 @@ never modified. Large values are stored like this, and in formats 1 and 2 all we
 
 from __future__ import annotations
 
-import hashlib
 import os
 import struct
 import zlib
@@ -16,8 +15,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from agentflow._util.system.portable_files import read_at
-from agentflow.execution.cache.observing.facts import Fact
 from agentflow.execution.cache.private_files import open_private
+from agentflow.execution.file_facts.facts import Fact
 from agentflow.objects.shared_memory import ALIGNED
 from agentflow.objects.value_files import Damaged
 
@@ -80,11 +79,6 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: bytes = b""
     facts: tuple[Fact, ...] | None = None
     has_shared_variables: bool = False
-
-
-def digest_of(*parts: Any) -> bytes:
-    """Return the digest of some bytes, numbers, strings and sequences of these, as for the key of an entry."""
-    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
 class Found(NamedTuple):

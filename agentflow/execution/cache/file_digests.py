@@ -13,10 +13,10 @@ import msgspec
 
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.observing.facts import secs_to_settle
-from agentflow.execution.cache.observing.folder_watch import WATCH
+from agentflow.execution.file_facts.facts import secs_to_settle
+from agentflow.execution.file_facts.folder_watch import WATCH
+from agentflow.execution.fingerprints.value_parts import Incomparable
 
 REMEMBERED_BYTES: Final = 1 << 18
 """The digest of a file of this size is kept in the cache, so that the file is read again only after a change."""

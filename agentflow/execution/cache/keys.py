@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import functools
 import itertools
-import math
 import os
 import platform
 import zlib
@@ -32,17 +31,18 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
-from agentflow.execution.cache.fingerprints.package_versions import former_versions, noting_versions
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.part_names import package_part
 from agentflow.execution.cache.reasons import OPTED_OUT
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.cache.versions import Versions
+from agentflow.execution.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.package_versions import former_versions, noting_versions
+from agentflow.execution.fingerprints.part_names import package_part
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of
 from agentflow.ids import AttemptId, TaskId
@@ -64,54 +64,6 @@ JOINT: Final = "batch_size="
 _SALT: Final = f"keys {KEY_VERSION}".encode()
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
-
-
-class Repeats:
-    """Numbers the equal calls of a job, which may be submitted as several workflows. The submitting thread owns it.
-
-    Parameters
-    ----------
-    limit : float
-        Calls after this many get their position in the job instead, which needs no memory.
-
-    Examples
-    --------
-    >>> repeats = Repeats(limit=3)
-    >>> [repeats.number(call) for call in (b"a", b"b", b"a", b"b", b"c")]
-    [1, 1, 2, 4, 5]
-    """
-
-    def __init__(self, limit: float = math.inf) -> None:
-        self._limit = limit
-        self._counts: dict[bytes, int] = {}
-        self._new: dict[bytes, int] = {}
-        self._committed = self._position = 0
-
-    @property
-    def has_committed(self) -> bool:
-        """Whether an earlier workflow of the job was submitted."""
-        return self._committed > 0
-
-    def begin(self) -> None:
-        """Begin a workflow. The calls since the last `commit` were not submitted, and do not count."""
-        self._new, self._position = {}, self._committed
-
-    def number(self, call: bytes) -> int:
-        """Return a number that no equal call of the job has."""
-        self._position += 1
-        return self.number_again(call)
-
-    def number_again(self, call: bytes) -> int:
-        """Number the last call once more, under another digest."""
-        if self._position > self._limit:
-            return self._position
-        count = self._new[call] = (self._new.get(call) or self._counts.get(call, 0)) + 1
-        return count
-
-    def commit(self) -> None:
-        """Count the calls since `begin`, because their workflow was submitted."""
-        self._counts.update(self._new)
-        self._committed = self._position
 
 
 # Stored in the cache as an array: the order of its fields must stay.

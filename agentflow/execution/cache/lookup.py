@@ -18,11 +18,11 @@ from agentflow._util.text import seconds
 from agentflow.execution.cache.accepted_variables import facts_to_check
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.file_digests import changed_file
-from agentflow.execution.cache.fingerprints.package_versions import updated_version, version_of
 from agentflow.execution.cache.keys import RC_PARAMS, CallKey, RunKeys
 from agentflow.execution.cache.lost_writes import LOST_WRITE, has_lost_write
-from agentflow.execution.cache.observing.facts import describe_change
 from agentflow.execution.cache.values import CachedValue, Receipt
+from agentflow.execution.file_facts.facts import describe_change
+from agentflow.execution.fingerprints.package_versions import updated_version, version_of
 
 _MAX_STALE_REASONS: Final = 1 << 16
 

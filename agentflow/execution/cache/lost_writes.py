@@ -12,9 +12,10 @@ from typing import Final
 
 import msgspec
 
-from agentflow.execution.cache.entry_files import Entry, digest_of
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import KeyChecksums, RunKeys
 from agentflow.execution.cache.versions import Note, read_note
+from agentflow.execution.fingerprints.digests import digest_of
 
 LOST_WRITE: Final = "its stored result is from a call whose write to a copied variable was lost"
 

@@ -25,11 +25,11 @@ from agentflow.execution.cache.keys import (
     number_inputs,
 )
 from agentflow.execution.cache.lost_writes import LOST_WRITE
-from agentflow.execution.cache.part_names import variable_in
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
 from agentflow.execution.cache.values import Receipt
+from agentflow.execution.fingerprints.part_names import variable_in
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
 

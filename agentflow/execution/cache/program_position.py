@@ -18,9 +18,10 @@ from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.module_variables.finding import functions_named, members_of
-from agentflow.execution.submission.definitions import functions_called, functions_in
+from agentflow.execution.reach.definitions import functions_called, functions_in
+from agentflow.execution.reach.finding import functions_named, members_of
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.submission.repeats import latest_submission
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.cells import current_shell
 from agentflow.introspection.code_reading import reading_of
@@ -28,14 +29,6 @@ from agentflow.introspection.statements import Chain, Mentions, mentions_in, tre
 from agentflow.runtime.watchdog import all_stacks
 
 _WRITING_ANYTHING: Final = frozenset({"exec", "setattr"})
-
-_latest_submission = object()
-
-
-def note_submission() -> None:
-    """Note that a submission begins. Until the next one, a loop that has made it is still in the same round."""
-    global _latest_submission
-    _latest_submission = object()
 
 
 class _Place(NamedTuple):
@@ -80,7 +73,7 @@ class ProgramPosition:
     def __init__(self, own: Iterable[FunctionType]) -> None:
         self._own = {code for fn in own for code in nested_code(fn.__code__)}
         self._stacks = self._stacks_now()
-        self._submission = _latest_submission
+        self._submission = latest_submission()
         self._cells = len(_cells_run())
         self._latest: tuple[object, _Passed] | None = None
 
@@ -120,7 +113,7 @@ class ProgramPosition:
 
     def _passed(self, *, has_repeated: bool = False) -> _Passed:
         now, cells = self._stacks_now(), _cells_run()[self._cells :]
-        has_repeated |= _latest_submission is not self._submission
+        has_repeated |= latest_submission() is not self._submission
         state = (
             len(cells),
             has_repeated,

@@ -11,7 +11,7 @@ import functools
 from typing import Final, NamedTuple
 
 from agentflow._util.templates import fields_in
-from agentflow.execution.cache.part_names import variable_in
+from agentflow.execution.fingerprints.part_names import variable_in
 
 OPTED_OUT: Final = "it has cache=False"
 RETURNED_NONE: Final = "it returned None and wrote no file, so it is called for its effect"

@@ -18,17 +18,17 @@ from agentflow._util.graph_search import reachable
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.workflow import calls_in, nodes_in, settings_in
-from agentflow.execution.cache.fingerprints.cache_key import function_in
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.fingerprints.code_origin import installed_name
 from agentflow.execution.cache.observing.held_readers import reader_in
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names, names_in
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
-from agentflow.execution.cache.unchanged import marks_of
-from agentflow.execution.module_variables.finding import variables_written
-from agentflow.execution.submission.definitions import code_in, is_users_function
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.fingerprints.code_origin import installed_name
+from agentflow.execution.reach.definitions import code_in, is_users_function
+from agentflow.execution.reach.finding import variables_written
+from agentflow.execution.reach.wrappers import function_in
+from agentflow.execution.submission.marks import marks_of
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
 from agentflow.introspection.memoized import MEMOIZED

@@ -28,10 +28,9 @@ from agentflow.core.task_ids import ParsedId, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
-from agentflow.execution.cache.entry_files import Entry, digest_of
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.file_digests import changed_file
-from agentflow.execution.cache.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
     CallKey,
@@ -44,21 +43,23 @@ from agentflow.execution.cache.keys import (
     map_receipt,
 )
 from agentflow.execution.cache.lost_writes import notes_of_lost_write
-from agentflow.execution.cache.observing.facts import ABSENT, Aspect, Fact
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
-from agentflow.execution.cache.observing.paths import is_within
 from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
 from agentflow.execution.cache.versions import Note
-from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.file_facts.facts import ABSENT, Aspect, Fact
+from agentflow.execution.file_facts.paths import is_within
+from agentflow.execution.fingerprints.cache_key import ignored_by_task
+from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
-from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.task_context.copied_variables import is_sent_by_value
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue

@@ -18,14 +18,16 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow.execution.cache import reasons
-from agentflow.execution.cache.fingerprints.cache_key import ALL_GLOBALS, ignored_by
-from agentflow.execution.cache.fingerprints.code_hash import Replaced
-from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
-from agentflow.execution.cache.loader_arguments import Loaders
-from agentflow.execution.cache.part_names import code_part
 from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.set_up_state import Digester, SetUpState, first_entries, loaders_of
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.fingerprints.cache_key import ALL_GLOBALS, ignored_by
+from agentflow.execution.fingerprints.code_hash import Replaced
+from agentflow.execution.fingerprints.copy_hash import digest_of_copy
+from agentflow.execution.fingerprints.part_names import code_part
+from agentflow.execution.module_variables.loader_arguments import Loaders
+from agentflow.execution.module_variables.program_writes import only_resets
+from agentflow.execution.reach.definitions import functions_in, is_users_function
+from agentflow.execution.reach.finding import (
     FILLABLE,
     ModuleVariable,
     Written,
@@ -35,8 +37,6 @@ from agentflow.execution.module_variables.finding import (
     setters_of,
     variables_written,
 )
-from agentflow.execution.module_variables.program_writes import only_resets
-from agentflow.execution.submission.definitions import functions_in, is_users_function
 from agentflow.introspection.reach import ABSENT
 
 

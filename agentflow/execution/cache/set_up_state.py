@@ -14,10 +14,10 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from agentflow.execution.cache.fingerprints.code_hash import Replaced
-from agentflow.execution.cache.observing.callers import KNOWN_LOADERS, Definition, definition_of, name_of_code
 from agentflow.execution.cache.observing.memo_files import files_of_memo, forget_outdated
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.fingerprints.code_hash import Replaced
+from agentflow.execution.global_state.callers import KNOWN_LOADERS, Definition, definition_of, name_of_code
+from agentflow.execution.reach.finding import (
     ModuleVariable,
     Written,
     is_blank,

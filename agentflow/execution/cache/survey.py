@@ -23,19 +23,18 @@ import msgspec
 
 from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of, digest_anywhere
-from agentflow.execution.cache.entry_files import digest_of
 from agentflow.execution.cache.file_digests import file_digest
-from agentflow.execution.cache.fingerprints.bindings import Bindings
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash, Replaced
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.fingerprints.files import File, path_now
-from agentflow.execution.cache.fingerprints.package_versions import former_versions
-from agentflow.execution.cache.fingerprints.value_hash import Budget, NumberTemplate
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
-from agentflow.execution.cache.part_names import (
+from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
+from agentflow.execution.cache.writes import WrittenVariable
+from agentflow.execution.fingerprints.bindings import Bindings
+from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.files import File, path_now
+from agentflow.execution.fingerprints.package_versions import former_versions
+from agentflow.execution.fingerprints.part_names import (
     code_part,
     is_package_part,
     name_in,
@@ -43,11 +42,12 @@ from agentflow.execution.cache.part_names import (
     settings_part,
     variable_in,
 )
-from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
-from agentflow.execution.cache.writes import WrittenVariable
-from agentflow.execution.module_variables.finding import ModuleVariable
-from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.definitions import is_users_function
+from agentflow.execution.fingerprints.value_hash import Budget, NumberTemplate
+from agentflow.execution.fingerprints.value_parts import Incomparable
+from agentflow.execution.reach.definitions import is_users_function
+from agentflow.execution.reach.finding import ModuleVariable
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.global_names import assigned_outside
 from agentflow.introspection.memoized import MEMOIZED

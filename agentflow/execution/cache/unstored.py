@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import inspect
 import threading
 import warnings
 from typing import Any, Final
 
 from agentflow.core.control.commands import TaskWarning
-from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
-from agentflow.execution.cache.fingerprints.cache_key import function_in, how_to_ignore
 from agentflow.execution.cache.reasons import ReasonKind, classify
+from agentflow.execution.fingerprints.cache_key import how_to_ignore
+from agentflow.execution.reach.function_warnings import definition_of, warning_at
 from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
 
 SLOW_CALL_SECS: Final = 0.005
@@ -26,7 +25,7 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
     kind, variable = classify(reason)
     if kind is ReasonKind.INTENDED:
         return ()
-    name, (file, line, _) = name_of(fn), _definition_of(fn)
+    name, (file, line, _) = name_of(fn), definition_of(fn)
     # A task of ours, such as the one that joins the chunks of a map, only passes the user's results on.
     if (name, file, line) in warned or is_ours(file):
         return ()
@@ -87,21 +86,6 @@ class NoneTally:
             'those rows are computed again in every run. To store them, write `return ""` or `return False` instead'
         )
         return (warning_at(fn, text, NOT_CACHED),)
-
-
-def warning_at(fn: Any, text: str, classes: tuple[tuple[str, str], ...]) -> TaskWarning:
-    """Return a warning at the definition of a task's function."""
-    file, line, module = _definition_of(fn)
-    return TaskWarning(sendable(text), classes, sendable(file), line, module)
-
-
-def _definition_of(fn: Any) -> tuple[str, int, str]:
-    """Return the file, the line and the module of a task's function."""
-    inner = inspect.unwrap(function_in(fn))
-    module = str(getattr(inner, "__module__", ""))
-    if (code := getattr(inner, "__code__", None)) is None:
-        return f"<{name_of(fn)}>", 0, module
-    return code.co_filename, code.co_firstlineno, module
 
 
 def warn_of_no_cache() -> None:

@@ -18,15 +18,15 @@ import msgspec
 from agentflow._util.system.forks import in_children
 from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.errors import ObjectLost, Unpicklable
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.fingerprints.package_versions import version_of
-from agentflow.execution.cache.fingerprints.value_parts import is_small_array
 from agentflow.execution.cache.folder import folder_at
+from agentflow.execution.fingerprints.package_versions import version_of
+from agentflow.execution.fingerprints.value_parts import is_small_array
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.worker.cached_results import CachedResult
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore, lost
 from agentflow.objects.copying import register_shared
-from agentflow.objects.lending import StoredValue, keep
-from agentflow.objects.read_cache import CACHE_BYTES, ReadCache
+from agentflow.objects.lending import StoredValue
 from agentflow.objects.value_files import Damaged, pack_value, pickle_value, unpack_value
 from agentflow.serialization.numpy_nan import plain_dumps
 from agentflow.serialization.pickling import dumps_with
@@ -72,7 +72,7 @@ class Receipt(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
-class CachedValue(msgspec.Struct, frozen=True, array_like=True):
+class CachedValue(CachedResult, frozen=True, array_like=True):
     """Stands for a result in the cache, or for the list of such `parts`. `packed` is the value if it is small."""
 
     receipt: Receipt
@@ -100,13 +100,17 @@ class CachedValue(msgspec.Struct, frozen=True, array_like=True):
         finally:
             _classes.reset(token)
 
+    def put(self, objects: ObjectStore, attempt: AttemptId) -> int:  # noqa: D102
+        size = 0
+        for value in (self, *(self.parts or ())):
+            size += _REFERENCE_BYTES + len(value.packed or b"") + _size_of(value.receipt)
+        return objects.put(("value", attempt), StoredValue(self), size)
+
+    def is_evicted(self) -> bool:  # noqa: D102
+        return self.packed is None and folder_at(self.folder).find(self.key) is None
+
 
 register_shared(CachedValue, Receipt)
-
-
-def loaded(value: Any, attempt: AttemptId) -> Any:
-    """Return the value that the object store's value of an attempt stands for."""
-    return value.load(attempt) if type(value) is CachedValue else value
 
 
 _tokens: Final = random.Random()
@@ -117,14 +121,6 @@ in_children(_tokens.seed)
 def new_token() -> bytes:
     """Return a `Receipt.token` that no other execution has."""
     return _tokens.randbytes(16)
-
-
-def put_hit(objects: ObjectStore, attempt: AttemptId, hit: CachedValue) -> int:
-    """Store a reference as the value of an attempt, and return its size in the store."""
-    size = 0
-    for value in (hit, *(hit.parts or ())):
-        size += _REFERENCE_BYTES + len(value.packed or b"") + _size_of(value.receipt)
-    return objects.put(("value", attempt), StoredValue(hit), size)
 
 
 def put_receipt(objects: ObjectStore, attempt: AttemptId, receipt: Receipt) -> None:
@@ -148,42 +144,6 @@ def receipt_of(objects: ObjectStore, attempt: AttemptId) -> Receipt | None:
     except ObjectLost:
         return None
     return found
-
-
-def is_evicted(objects: ObjectStore, attempt: AttemptId) -> bool:
-    """Return whether a value was found in the cache at submission, and has left it since."""
-    if attempt < FIRST_CACHED or ("value", attempt) not in objects:
-        return False
-    value = objects.kept(("value", attempt)).value
-    if type(value) is not CachedValue:  # it was loaded before it was sent to an engine
-        return False
-    return value.packed is None and folder_at(value.folder).find(value.key) is None
-
-
-class Loader:
-    """Loads cached values for tasks. One that is asked for a second time is kept, since more readers may follow.
-
-    Task threads share it; its `ReadCache` has a lock.
-    """
-
-    def __init__(self) -> None:
-        self._recent: ReadCache[AttemptId, StoredValue | bool] = ReadCache(CACHE_BYTES)
-
-    def load(self, value: CachedValue, attempt: AttemptId) -> StoredValue:
-        """Return the value in the form of `ObjectStore.kept`, or raise `ObjectLost`."""
-        known = self._recent.get(attempt)
-        if isinstance(known, StoredValue):
-            return known
-        if known is None:  # the first request is only noted
-            self._recent.add(attempt, True, CACHE_BYTES >> 10)
-            return StoredValue(value.load(attempt))
-        kept = keep(value.load(attempt), value.size)
-        self._recent.add(attempt, kept, value.size)
-        return kept
-
-    def clear(self) -> None:
-        """Free the values that are kept."""
-        self._recent.forget_where(lambda *_: True)
 
 
 class Packed(msgspec.Struct, frozen=True, gc=False):

@@ -28,16 +28,17 @@ from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.entry_files import Entry, digest_of
-from agentflow.execution.cache.fingerprints.cache_key import version_declared
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.fingerprints.code_origin import installed_name
-from agentflow.execution.cache.fingerprints.value_hash import Budget, is_code
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.part_names import code_part, is_package_part
 from agentflow.execution.cache.survey import Reach, Survey, parts_of
-from agentflow.execution.submission.arguments import Wrapper, unwrapped
+from agentflow.execution.fingerprints.cache_key import version_declared
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.fingerprints.code_origin import installed_name
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.part_names import code_part, is_package_part
+from agentflow.execution.fingerprints.value_hash import Budget, is_code
+from agentflow.execution.fingerprints.value_parts import Incomparable
+from agentflow.execution.reach.wrappers import Wrapper, unwrapped
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.cells import program_path
 from agentflow.introspection.code_reading import reading_of

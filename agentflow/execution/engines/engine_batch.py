@@ -33,11 +33,11 @@ from agentflow.execution.engines.engine_job import (
     Progress,
     Running,
 )
-from agentflow.execution.engines.future_arguments import FutureArgument
 from agentflow.execution.placement.locations import Location
 from agentflow.execution.processes.batch_reports import ReportReader, shifted
 from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.future_arguments import FutureArgument
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, Stack
 from agentflow.execution.worker.completions import BatchLost
 from agentflow.execution.worker.open_orders import OpenOrders

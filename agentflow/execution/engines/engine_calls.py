@@ -20,16 +20,17 @@ from agentflow.core.nodes.joint_orders import rows_in
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
-from agentflow.execution.cache.values import CachedValue, loaded
+from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.engines.engine_job import LARGE_BYTES, read_input, read_item
-from agentflow.execution.engines.future_arguments import FutureArgument, pickled_by_name
 from agentflow.execution.engines.pickle_pieces import Piece, Pieces, Places, parcel_of
-from agentflow.execution.engines.table_futures import checked_futures, count_sharing
 from agentflow.execution.processes.run_code import CodeRecorder
 from agentflow.execution.processes.sent_calls import pack_calls, taken_by
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.future_arguments import FutureArgument, pickled_by_name
 from agentflow.execution.submission.stored_flow import SentHandles
+from agentflow.execution.submission.table_futures import checked_futures, count_sharing
 from agentflow.execution.worker.attempt import BatchContext
+from agentflow.execution.worker.cached_results import loaded
 from agentflow.execution.worker.call_arguments import InputsLost, inputs_lost
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.executors.adapter import Adapter, InputLost

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from types import FunctionType
 from typing import Any, Final
 
-from agentflow.execution.engines.future_arguments import future_types
+from agentflow._util.live_handles import future_types
 from agentflow.execution.processes.importer import IMPORTER
 from agentflow.introspection.lookup import find_named
 from agentflow.serialization.sent_classes import Classes, definition_of, regard_as_copy

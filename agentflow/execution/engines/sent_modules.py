@@ -24,8 +24,9 @@ from typing import Final
 
 from agentflow._util.patching import Patches
 from agentflow.errors import Refused
-from agentflow.execution.processes.importer import IMPORTER, Source, SourceLoader, is_current, is_engine
+from agentflow.execution.processes.importer import IMPORTER, is_current, is_engine
 from agentflow.execution.processes.run_code import RunCode, unpack_code
+from agentflow.execution.reach.local_code import Source, SourceLoader
 from agentflow.executors.own_modules import module_attribute
 
 KEPT_TURNS: Final = 4

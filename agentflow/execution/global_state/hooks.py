@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import random
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, Final
@@ -10,14 +11,19 @@ from typing import Any, Final
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.global_state.calls import call_here, lending_turn
 from agentflow.execution.global_state.figures import follow_pyplot
-from agentflow.execution.global_state.numpy_generator import NUMPY, follow_numpy
+from agentflow.execution.global_state.numpy_generator import NUMPY, follow_numpy, numpy_state
 from agentflow.execution.global_state.python_generator import follow_python
 from agentflow.execution.global_state.rc_params import follow_settings
 from agentflow.execution.global_state.threads import follow_threads
 from agentflow.execution.global_state.torch_generator import follow_torch
 
+PYTHON: Final = "random"
+
+STATES: Final[dict[str, Callable[[], object]]] = {PYTHON: random.getstate, NUMPY: numpy_state}
+"""For each global generator, the function that returns its state, for comparison."""
+
 _FOLLOWERS: Final[dict[str, Callable[[], None]]] = {
-    "random": follow_python,
+    PYTHON: follow_python,
     NUMPY: functools.partial(follow_numpy, FOR_TASKS),
     "torch.random": follow_torch,
     "matplotlib": follow_settings,

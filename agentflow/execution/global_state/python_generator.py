@@ -16,8 +16,8 @@ from collections.abc import Callable
 from types import BuiltinMethodType, MethodType
 from typing import Any, Final
 
+from agentflow._util.diverting import divert, rebind
 from agentflow._util.patching import FOR_TASKS
-from agentflow.execution.cache.observing.patches import divert, rebind
 from agentflow.execution.global_state.calls import (
     LOCK,
     TURN,

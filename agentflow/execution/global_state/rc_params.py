@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from agentflow._util.patching import FOR_TASKS
 from agentflow.execution.global_state.calls import RunningCall, TurnShare, call_here
+from agentflow.execution.global_state.chart_settings import changed_rc_params
 from agentflow.execution.global_state.figures import share_figures
-from agentflow.execution.task_context.chart_settings import changed_rc_params
 
 _sent: Final[weakref.WeakKeyDictionary[RunningCall, Mapping[str, bytes]]] = weakref.WeakKeyDictionary()
 """Each call adds its own entry before it begins."""

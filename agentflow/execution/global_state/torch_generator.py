@@ -6,9 +6,9 @@ import sys
 from types import BuiltinFunctionType, FunctionType
 from typing import Any, ClassVar
 
+from agentflow._util.diverting import divert
 from agentflow._util.patching import FOR_TASKS
 from agentflow.errors.user_code import is_library_module
-from agentflow.execution.cache.observing.patches import divert
 from agentflow.execution.global_state.calls import LOCK, TURN, TurnShare, call_here
 
 

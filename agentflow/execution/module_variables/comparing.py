@@ -19,14 +19,14 @@ from collections.abc import Callable, Collection, Iterator
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util.diverting import original_of
 from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.observing.patches import original_of
-from agentflow.execution.module_variables.plain_data import entries_of
-from agentflow.execution.placement.blobs import Blob, Blobs, read_blob
-from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.placement.uncopyable import CopyCheck
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.plain_data import entries_of
+from agentflow.execution.snapshots.blobs import Blob, Blobs, read_blob
+from agentflow.execution.snapshots.uncopyable import CopyCheck
+from agentflow.execution.task_context.copied_variables import is_sent_by_value
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.global_generators import given_seed, is_own_generator
 from agentflow.introspection.lookup import find_named

@@ -15,17 +15,17 @@ from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.execution.cache.unstored import warning_at
 from agentflow.execution.module_variables.comparing import Pickled, fingerprint, second_look
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.module_variables.set_up_checks import SetUpCheck
+from agentflow.execution.reach.finding import (
     FILLABLE,
     ModuleVariable,
     as_it_is_now,
     import_module,
     is_blank,
 )
-from agentflow.execution.module_variables.set_up_checks import SetUpCheck
-from agentflow.execution.placement.blobs import Blob, read_blob
+from agentflow.execution.reach.function_warnings import warning_at
+from agentflow.execution.snapshots.blobs import Blob, read_blob
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT
 from agentflow.task_output.captured_output import show_in_task

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from types import ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.module_variables.finding import ModuleVariable, is_imported
+from agentflow.execution.reach.finding import ModuleVariable, is_imported
 from agentflow.introspection.reach import ABSENT, walk
 from agentflow.introspection.statements import Definition, chain_of, name_called, names_in, tree_of, writes_in
 

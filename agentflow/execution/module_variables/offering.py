@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow.execution.cache.entry_files import digest_of
+from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.module_variables.comparing import (
     COMPARED_BYTES,
     SMALL_BYTES,
@@ -28,7 +28,11 @@ from agentflow.execution.module_variables.comparing import (
     second_look,
     store,
 )
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers, Versions
+from agentflow.execution.module_variables.import_values import Varying, varying_in
+from agentflow.execution.module_variables.program_writes import ProgramWrites
+from agentflow.execution.module_variables.set_up_checks import SetUpCheck, check_of
+from agentflow.execution.reach.finding import (
     CodeSearch,
     ModuleVariable,
     Written,
@@ -38,12 +42,8 @@ from agentflow.execution.module_variables.finding import (
     variables_reached,
     variables_written,
 )
-from agentflow.execution.module_variables.following import Kept, ModuleValues, Offer, Offers, Versions
-from agentflow.execution.module_variables.import_values import Varying, varying_in
-from agentflow.execution.module_variables.plain_data import is_record
-from agentflow.execution.module_variables.program_writes import ProgramWrites
-from agentflow.execution.module_variables.set_up_checks import SetUpCheck, check_of
-from agentflow.execution.placement.blobs import Blobs
+from agentflow.execution.reach.plain_data import is_record
+from agentflow.execution.snapshots.blobs import Blobs
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.introspection.memoized import MEMOIZED

@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.module_variables.finding import ModuleVariable, members_of, variables_written
+from agentflow.execution.reach.finding import ModuleVariable, members_of, variables_written
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.reach import SCALARS

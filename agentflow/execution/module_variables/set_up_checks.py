@@ -12,16 +12,17 @@ from collections.abc import Collection
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from agentflow.execution.cache.loader_arguments import Loaders
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.module_variables.import_values import varying_in
+from agentflow.execution.module_variables.loader_arguments import Loaders
+from agentflow.execution.module_variables.program_writes import ProgramWrites
+from agentflow.execution.reach.finding import (
     CodeSearch,
     ModuleVariable,
     Written,
     is_blank,
     module_of,
 )
-from agentflow.execution.module_variables.import_values import varying_in
-from agentflow.execution.module_variables.plain_data import (
+from agentflow.execution.reach.plain_data import (
     MAX_ITEMS_PER_RUN,
     NONE,
     NOT_PLAIN,
@@ -29,8 +30,7 @@ from agentflow.execution.module_variables.plain_data import (
     plain_parts,
     plain_without,
 )
-from agentflow.execution.module_variables.program_writes import ProgramWrites
-from agentflow.execution.module_variables.remembered import remembered_by
+from agentflow.execution.reach.remembered import remembered_by
 from agentflow.execution.task_context.once_per_process import OncePerProcess, version_here
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.statements import chain_of, definition_of, writes_in

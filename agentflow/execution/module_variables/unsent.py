@@ -19,11 +19,12 @@ from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.code_origin import unloaded_edit
-from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
-from agentflow.execution.cache.unstored import warning_at
-from agentflow.execution.module_variables.finding import (
+from agentflow.execution.fingerprints.code_origin import unloaded_edit
+from agentflow.execution.fingerprints.copy_hash import digest_of_copy
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
+from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
+from agentflow.execution.reach.finding import (
     FILLABLE,
     CodeSearch,
     ModuleVariable,
@@ -32,14 +33,13 @@ from agentflow.execution.module_variables.finding import (
     setters_of,
     variables_reached,
 )
-from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
-from agentflow.execution.module_variables.plain_data import (
+from agentflow.execution.reach.function_warnings import warning_at
+from agentflow.execution.reach.plain_data import (
     MAX_ITEMS_PER_RUN,
     entries_of,
     plain_parts,
     plain_without,
 )
-from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
 from agentflow.introspection.reach import ABSENT, items_of
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT

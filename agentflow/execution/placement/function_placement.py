@@ -38,10 +38,10 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.execution.module_variables.offering import Offered
 from agentflow.execution.placement.choice import Choice, Job
-from agentflow.execution.placement.contents import CallContents
 from agentflow.execution.placement.locations import Launch
-from agentflow.execution.placement.snapshot import PickledFunction
-from agentflow.execution.placement.thread_copies import ThreadCopies
+from agentflow.execution.snapshots.contents import CallContents
+from agentflow.execution.snapshots.snapshot import PickledFunction
+from agentflow.execution.snapshots.thread_copies import ThreadCopies
 from agentflow.ids import AttemptId
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
 

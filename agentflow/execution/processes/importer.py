@@ -12,12 +12,13 @@ import os
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import CodeType, ModuleType
-from typing import Final, NamedTuple
+from types import ModuleType
+from typing import Final
 
 from agentflow._util.system.packages import Packages, installed_packages, modules_of
 from agentflow.errors import Refused
 from agentflow.errors.user_code import is_installed, is_user_source
+from agentflow.execution.reach.local_code import Source, SourceLoader
 from agentflow.executors.import_watch import first_watched_position
 from agentflow.executors.own_modules import module_attribute
 
@@ -27,24 +28,6 @@ _FOR_WORKERS: Final = frozenset(
     ["agentflow_cluster", "cloudpickle", "cryptography", "loky", "msgspec", "psutil", "threadpoolctl"]
 )
 """The packages that a worker imports for itself. An upgrade of agentflow must not fail the stored runs."""
-
-
-class Source(NamedTuple):
-    """The path and contents of a module's file."""
-
-    file: str
-    text: bytes
-
-
-class SourceLoader(SourceFileLoader):
-    """Compiles a given source. Cached bytecode is not used: it misses an edit of the same size in the same second."""
-
-    def __init__(self, name: str, source: Source, file: str) -> None:
-        super().__init__(name, file)
-        self.source = source
-
-    def get_code(self, fullname: str) -> CodeType:  # noqa: D102
-        return compile(self.source.text, self.path, "exec", dont_inherit=True)
 
 
 class Importer:

@@ -20,7 +20,8 @@ import msgspec
 
 from agentflow._util.system.packages import Release, packages_in_use
 from agentflow.errors.user_code import is_installed
-from agentflow.execution.processes.importer import IMPORTER, Source
+from agentflow.execution.processes.importer import IMPORTER
+from agentflow.execution.reach.local_code import Source
 from agentflow.executors.own_modules import OwnModules, module_attribute
 from agentflow.executors.variables import working_folder
 from agentflow.objects.value_files import seek_pickle

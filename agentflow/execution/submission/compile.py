@@ -42,12 +42,12 @@ from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints
-from agentflow.execution.cache.unchanged import CodeMarks
-from agentflow.execution.placement.call_constants import constants_in
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
+from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.joint_options import with_joints
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
+from agentflow.execution.submission.marks import CodeMarks
 from agentflow.execution.submission.shared_generators import (
     EarlierRuns,
     Readers,
@@ -61,9 +61,9 @@ from agentflow.execution.submission.stored_flow import SentHandles, by_columns, 
 from agentflow.execution.task_context.call_streams import DrawShare
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import TaskSeeds, seeds_of
-from agentflow.execution.worker.locks import checked_locks
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
+from agentflow.locks.checks import checked_locks
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.serialization.sent_classes import Classes, classes_in_use

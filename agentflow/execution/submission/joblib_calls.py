@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeAlias
 
 from agentflow.core.scheduling.call_limits import function_name
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
+from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.executors.thread_pools import sharing_cores
 from agentflow.objects.copying import NEVER_COPIED, CopyContext, register_copier, register_shared
 from agentflow.objects.sizes import size_bytes

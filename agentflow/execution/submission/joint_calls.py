@@ -19,7 +19,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.batch_sizes import BATCH_SIZE
 from agentflow.errors import InvalidConfig, TaskSkipped
 from agentflow.errors.http_replies import reply_of
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.introspection.lookup import is_a
 
 REFUSING_STATUSES: Final = (401, 403, 429)

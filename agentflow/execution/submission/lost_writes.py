@@ -20,9 +20,9 @@ from typing import Any
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.errors import InvalidConfig
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.worker.lazy_arguments import is_named_in_text
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.wrappers import Wrapper
+from agentflow.execution.submission.lazy_arguments import is_named_in_text
 from agentflow.introspection.global_names import members_read
 from agentflow.introspection.parameter_writes import written_only
 from agentflow.introspection.queries import forwarded_call

@@ -15,9 +15,9 @@ from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.cache.observing.randomness import only_pauses
 from agentflow.execution.global_state.numpy_generator import NUMPY
-from agentflow.execution.submission.definitions import functions_in, uses_in
+from agentflow.execution.reach.definitions import functions_in, uses_in
+from agentflow.execution.reach.pauses import only_pauses
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import given_seed, module_of_generator

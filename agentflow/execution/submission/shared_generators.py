@@ -21,7 +21,8 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.core.scheduling import Call
 from agentflow.core.task_ids import ParsedId
 from agentflow.core.values.references import other_references
-from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.global_state.streams import stream_of
+from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.task_context.call_streams import (
     SEARCHED_OBJECTS,
@@ -32,7 +33,6 @@ from agentflow.execution.task_context.call_streams import (
     fresh_use,
 )
 from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables
-from agentflow.execution.task_context.streams import stream_of
 from agentflow.ids import TaskId
 from agentflow.introspection.own_generators import generators_in, looks_newly_seeded, state_digest
 

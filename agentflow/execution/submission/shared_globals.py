@@ -28,17 +28,17 @@ from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
-from agentflow.execution.cache.fingerprints.cache_key import function_in
-from agentflow.execution.cache.observing.randomness import STATES
+from agentflow.execution.global_state.hooks import STATES
 from agentflow.execution.placement.function_placement import Variables
-from agentflow.execution.submission.assignments import Assignments, AssignmentWatch, FunctionWatch
-from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
-from agentflow.execution.submission.definitions import (
+from agentflow.execution.reach.definitions import (
     functions_called,
     is_named,
     is_users_function,
     uses_in,
 )
+from agentflow.execution.reach.wrappers import function_in
+from agentflow.execution.submission.assignments import Assignments, AssignmentWatch, FunctionWatch
+from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
 from agentflow.execution.submission.program_seeds import seeded_generators_in, seeded_objects_in
 from agentflow.execution.submission.settings_dicts import (
     keys_overwritten,

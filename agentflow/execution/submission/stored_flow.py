@@ -17,7 +17,7 @@ import msgspec
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.core.scheduling.handles import RunOutput, item_ids
 from agentflow.core.scheduling.workflow import outline
-from agentflow.execution.cache.unchanged import CodeMarks
+from agentflow.execution.submission.marks import CodeMarks
 from agentflow.ids import TaskId
 from agentflow.objects.base import Reference
 from agentflow.serialization.pickling import dumps, unpack

@@ -20,9 +20,9 @@ from types import BuiltinFunctionType, CellType, CodeType, FrameType, FunctionTy
 from typing import Any, Final, NamedTuple
 
 from agentflow.errors.url_secrets import SECRET_NAME
-from agentflow.execution.cache.fingerprints.cache_key import ignored_by
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.submission.definitions import definitions_in, functions_in, is_users_function
+from agentflow.execution.fingerprints.cache_key import ignored_by
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.reach.definitions import definitions_in, functions_in, is_users_function
 from agentflow.execution.submission.settings_dicts import is_small_dict, keys_read, may_write
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.call_sites import only_pauses_or_logs

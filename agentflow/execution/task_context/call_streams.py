@@ -26,10 +26,9 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.core.task_ids import item_position
-from agentflow.execution.submission.arguments import Wrapper
-from agentflow.execution.submission.batches import InBatches
+from agentflow.execution.global_state.streams import give_stream, lift_veil, stream_of, take_stream_back
+from agentflow.execution.reach.wrappers import ChunkWrapper, Wrapper
 from agentflow.execution.task_context.copied_variables import Variable
-from agentflow.execution.task_context.streams import give_stream, lift_veil, stream_of, take_stream_back
 from agentflow.introspection.own_generators import generators_in, state_digest
 
 SEARCHED_OBJECTS: Final = 20_000
@@ -105,7 +104,7 @@ def with_streams(
     fn: Callable[..., Any], order: Order, shares: Mapping[bytes, DrawShare], originals: Mapping[int, Any]
 ) -> Callable[..., Any]:
     """Return the function of an order, such that each of its calls has streams for these generators."""
-    if not isinstance(fn, InBatches):
+    if not isinstance(fn, ChunkWrapper):
         return _WithStreams(fn, order, shares, originals)
     chunk = copy.copy(fn)  # it copies the arguments again for each item
     chunk.fn = _WithStreams(fn.fn, order, shares, originals)

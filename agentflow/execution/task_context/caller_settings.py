@@ -23,9 +23,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
-from agentflow.execution.module_variables.unsent import ChangedVariable
+from agentflow.execution.global_state.chart_settings import changed_rc_params
 from agentflow.execution.task_context.call_streams import SharedDraws
-from agentflow.execution.task_context.chart_settings import changed_rc_params
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.pandas_options import pandas_options
 from agentflow.execution.task_context.task_seeds import TaskSeeds
@@ -93,7 +92,7 @@ class CallerSettings(NamedTuple):
         Is told of each call that shares the program's variables. It is not pickled.
     interpreter : InterpreterSettings or None
         The locale, time zone, umask and recursion limit, for calls in other processes. The cache does not compare them.
-    changed_variables : tuple of ChangedVariable
+    changed_variables : tuple of `module_variables.unsent.ChangedVariable`
         The variables of the user's modules that a worker compares with its own, if it is not sent their values.
     shared_draws : SharedDraws or None
         The random generators of which several calls have copies.
@@ -119,7 +118,7 @@ class CallerSettings(NamedTuple):
     seeds: TaskSeeds | None = None
     watch: CallWatch | None = None
     interpreter: InterpreterSettings | None = None
-    changed_variables: tuple[ChangedVariable, ...] = ()
+    changed_variables: tuple[Any, ...] = ()
     shared_draws: SharedDraws | None = None
     cleared: tuple[Cleared, ...] = ()
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.execution.module_variables.remembered import memos_named
+from agentflow.execution.reach.remembered import memos_named
 from agentflow.execution.task_context.once_per_process import drop_values
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.serialization.memo_tokens import Cleared, cleared_here

@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.module_variables.finding import module_of
-from agentflow.execution.placement.contents import is_sent_by_value
-from agentflow.execution.submission.arguments import shared_part
-from agentflow.execution.submission.definitions import is_users_function
+from agentflow.execution.reach.definitions import is_users_function
+from agentflow.execution.reach.finding import module_of
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.wrappers import shared_part
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.attributes import own_attributes
 from agentflow.introspection.global_names import assigned_globals, attribute_names, global_names
@@ -29,6 +28,7 @@ from agentflow.introspection.reach import (
     walk,
 )
 from agentflow.objects.copying import NEVER_COPIED
+from agentflow.serialization.pickling import is_found_by_name
 from agentflow.serialization.sent_classes import is_copy
 from agentflow.task_output import captured_output
 
@@ -176,3 +176,13 @@ def _is_data(value: Any) -> bool:
     kind = type(value)
     is_code = issubclass(kind, type | ModuleType) or hasattr(kind, "__get__")
     return not is_code or kind in (MethodType, functools.partial)
+
+
+CODE_TYPES: Final = (FunctionType, MEMOIZED, OncePerProcess, type)
+
+
+def is_sent_by_value(code: Any) -> bool:
+    """Return whether a function or a class is copied to another process, instead of being imported there."""
+    if isinstance(code, type) and not is_local(code.__module__):
+        return False
+    return isinstance(code, CODE_TYPES) and not is_found_by_name(code)

@@ -36,9 +36,9 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.execution.cache.fingerprints.copy_hash import CopyDigest, digest_of_copy
-from agentflow.execution.cache.unstored import warning_at
-from agentflow.execution.submission.arguments import unwrapped
+from agentflow.execution.fingerprints.copy_hash import CopyDigest, digest_of_copy
+from agentflow.execution.reach.function_warnings import warning_at
+from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables, Variable, VariableKey
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.global_generators import is_own_generator

@@ -26,12 +26,12 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig, NotYet
-from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
-from agentflow.execution.cache.fingerprints.loader_inputs import LoaderInputs
-from agentflow.execution.cache.observing.patches import listener
+from agentflow.execution.fingerprints.calls import CODE_BYTES
+from agentflow.execution.fingerprints.loader_inputs import LoaderInputs
 from agentflow.execution.global_state.calls import RunningCall, call_here
-from agentflow.execution.module_variables.plain_data import PlainParts
-from agentflow.execution.module_variables.remembered import MAX_VALUES, Remembered, settings_in
+from agentflow.execution.global_state.listener import listener
+from agentflow.execution.reach.plain_data import PlainParts
+from agentflow.execution.reach.remembered import MAX_VALUES, Remembered, settings_in
 from agentflow.executors.leaks import detector
 from agentflow.executors.run_folder import RUN_FOLDER
 from agentflow.executors.variables import Changes, apply_changes, changes_between, variables_here

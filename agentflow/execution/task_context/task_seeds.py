@@ -24,13 +24,12 @@ from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import item_ids
 from agentflow.core.scheduling.workflow import nodes_in
 from agentflow.core.task_ids import item_position
-from agentflow.execution.cache.observing.new_generators import watch_new_generators
 from agentflow.execution.global_state import numpy_generator, python_generator
 from agentflow.execution.global_state.calls import call_here
 from agentflow.execution.global_state.python_generator import is_native
-from agentflow.execution.submission.arguments import shared_part
-from agentflow.execution.submission.batches import InBatches
-from agentflow.execution.submission.definitions import links_to_data
+from agentflow.execution.reach.definitions import links_to_data
+from agentflow.execution.reach.wrappers import ChunkWrapper, shared_part
+from agentflow.execution.task_context.new_generators import watch_new_generators
 from agentflow.ids import TaskId
 from agentflow.introspection.global_generators import SavedGenerators
 from agentflow.introspection.reach import Links, reach
@@ -64,7 +63,7 @@ def seeds_of(flow: Workflow) -> dict[TaskId, TaskSeed]:
     places: dict[TaskId, int | None] = dict.fromkeys(flow.expansions)
     for tasks in filter(None, map(item_ids, flow.maps.values())):
         first = flow.calls.get(tasks[0])
-        step = len(first.args[0]) if first and isinstance(first.fn, InBatches) else 1
+        step = len(first.args[0]) if first and isinstance(first.fn, ChunkWrapper) else 1
         places.update(zip(tasks, itertools.count(flow.first_item, step)))
     return {task: TaskSeed(value, places.get(task, task)) for task, value in values.items()}
 
@@ -167,7 +166,7 @@ def _borrowed_generators() -> contextlib.ExitStack:
 
 
 def _call_seeded(call: functools.partial[Any], seed: TaskSeed) -> Any:
-    if isinstance(call.func, InBatches) and isinstance(seed.place, int):
+    if isinstance(call.func, ChunkWrapper) and isinstance(seed.place, int):
         chunk, places = copy.copy(call.func), itertools.count(seed.place)
         chunk.before_item = lambda: _seed(TaskSeed(seed.value, next(places)))
         return chunk(*call.args, **call.keywords)

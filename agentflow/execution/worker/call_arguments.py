@@ -27,15 +27,16 @@ from agentflow.core.nodes.order_range import calls_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.errors import ObjectLost
-from agentflow.execution.cache.values import CachedValue, Loader, is_evicted
-from agentflow.execution.engines.table_futures import checked_futures, with_values
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.joint_calls import JointCall
+from agentflow.execution.submission.lazy_arguments import copy_call
+from agentflow.execution.submission.table_futures import checked_futures, with_values
 from agentflow.execution.task_context.call_streams import DrawShare, with_streams
 from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
-from agentflow.execution.worker.lazy_arguments import copy_call
+from agentflow.execution.worker.cached_results import Loader, is_evicted
 from agentflow.execution.worker.shared_inputs import shares_in_input
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.cache.values import Loader
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.cached_results import Loader
 from agentflow.ids import AttemptId, RunId
 from agentflow.objects.base import ObjectStore
 from agentflow.serialization.sent_classes import reading_calls

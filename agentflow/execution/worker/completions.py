@@ -41,19 +41,21 @@ from agentflow.errors import (
     TaskSkipped,
     Unpicklable,
 )
-from agentflow.execution.cache.observing.facts import describe_change
-from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observed
+from agentflow.errors.text_secrets import shorten
+from agentflow.execution.cache.observing.observation import PATCHES, Findings
 from agentflow.execution.cache.pending import PendingEntries
 from agentflow.execution.cache.run_facts import hints_of_returned, keep_findings
 from agentflow.execution.cache.serving import Serving
-from agentflow.execution.cache.values import CachedValue, put_hit
-from agentflow.execution.engines.table_futures import mark_futures
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.file_facts.facts import describe_change
 from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.submission.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.submission.joint_calls import is_of_whole_call
+from agentflow.execution.submission.table_futures import mark_futures
+from agentflow.execution.worker.caching import Observed
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
-from agentflow.execution.worker.failures import LatestFailure, error_bytes, report_of, shorten, without_frames
+from agentflow.execution.worker.failures import LatestFailure, error_bytes, report_of, without_frames
 from agentflow.execution.worker.joint_results import as_small, outcomes_of_rows
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
@@ -418,7 +420,7 @@ class Completer:
     def _put_value(self, order: Order, value: Any) -> int:
         """Put a result into the store, and return its size."""
         if type(value) is CachedValue:
-            return put_hit(self._objects, order.attempt, value)
+            return value.put(self._objects, order.attempt)
         size = self._objects.put(("value", order.attempt), value)
         if self._max_result_bytes is not None and size > self._max_result_bytes:
             self._objects.delete(("value", order.attempt))

@@ -22,7 +22,7 @@ from agentflow.core.control.commands import ErrorReport
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.errors import AgentflowError
 from agentflow.errors.http_replies import reply_of
-from agentflow.errors.text_secrets import mask_secrets
+from agentflow.errors.text_secrets import MAX_ERROR_CHARS, shorten
 from agentflow.errors.tracebacks import (
     Place,
     Scope,
@@ -35,9 +35,6 @@ from agentflow.errors.tracebacks import (
 )
 from agentflow.objects.sizes import measure
 from agentflow.serialization.exceptions import chain_of, message_of, pack_exception, unpack_exception
-
-MAX_ERROR_CHARS: Final = 20_000
-"""The number of characters that are kept of an exception's message and of its traceback."""
 
 _MAX_REPORT_CHARS: Final = 2 * MAX_ERROR_CHARS
 
@@ -94,23 +91,6 @@ def error_from_report(report: ErrorReport) -> AgentflowError | None:
     if report.traceback or not isinstance(kind, type) or not issubclass(kind, AgentflowError):
         return None
     return kind(report.message)
-
-
-def shorten(text: str, limit: int = MAX_ERROR_CHARS) -> str:
-    r"""Mask the secrets in an error's text. If it is long, remove its middle and say how much was removed.
-
-    A traceback is most informative at its ends.
-
-    Examples
-    --------
-    >>> shorten("abcdefgh", limit=4)
-    'ab\n... 4 characters left out ...\ngh'
-    """
-    text = mask_secrets(text)  # first, since the cut may separate a secret from its name
-    if len(text) <= limit:
-        return text
-    half = limit // 2
-    return f"{text[:half]}\n... {len(text) - 2 * half} characters left out ...\n{text[-half:]}"
 
 
 class Raised:

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from agentflow.core.nodes.joint_orders import time_shares
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.cache.observing.observation import Findings, Observed
+from agentflow.execution.cache.observing.observation import Findings
+from agentflow.execution.worker.caching import Observed
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
 from agentflow.objects.small_pickles import ResultPickler

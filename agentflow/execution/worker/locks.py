@@ -423,19 +423,3 @@ def record_lease(host: Host, event: LeaseEvent) -> None:
 def facts_of(order: Order) -> dict[str, Any]:
     """Return the metadata of an attempt's leases."""
     return {"run": order.run, "task": order.id, "attempt": order.attempt}
-
-
-def checked_locks(locks: tuple[str, ...], task: str) -> tuple[str, ...]:
-    """Validate a task's lock keys, and return them without duplicates in the global order of acquisition.
-
-    Examples
-    --------
-    >>> checked_locks(("b", "a", "b"), "load")
-    ('a', 'b')
-    """
-    for key in locks:
-        try:
-            checked_key(key)
-        except InvalidConfig as error:
-            raise InvalidConfig(f"locks of task {task!r}: {error}", field="locks", value=key) from None
-    return tuple(sorted(set(locks), key=str.encode))

@@ -15,17 +15,16 @@ from collections.abc import Iterator
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.fingerprints.copy_hash import digest_of_copy
-from agentflow.execution.cache.fingerprints.value_hash import Budget
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.cache.unstored import warning_at
-from agentflow.execution.placement.contents import is_sent_by_value
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.copy_hash import digest_of_copy
+from agentflow.execution.fingerprints.value_hash import Budget
+from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.placement.function_placement import FunctionPlacement
-from agentflow.execution.placement.thread_copies import ThreadCopies
-from agentflow.execution.submission.arguments import unwrapped
-from agentflow.execution.task_context.copied_variables import SEARCHED_ITEMS
+from agentflow.execution.reach.function_warnings import warning_at
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.wrappers import unwrapped
+from agentflow.execution.snapshots.thread_copies import ThreadCopies
+from agentflow.execution.task_context.copied_variables import SEARCHED_ITEMS, is_sent_by_value
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.global_names import assigned_globals, global_names
 from agentflow.introspection.reach import ABSENT, CALLED, CONTAINERS, SCALARS, Links, reach

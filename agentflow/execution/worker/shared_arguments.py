@@ -14,8 +14,8 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.errors import AgentflowError
-from agentflow.execution.engines.dask_tasks import DaskCall
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.submission.dask_tasks import DaskCall
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.shared_memory import MANY_READERS

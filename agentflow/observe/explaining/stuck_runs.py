@@ -12,7 +12,7 @@ from agentflow.backends.waiting import Reason
 from agentflow.core.control.commands import TaskOptions
 from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.runs import RunState, StateCode
-from agentflow.execution.worker.launcher import HELD_UP
+from agentflow.execution.launching.launcher import HELD_UP
 from agentflow.ids import CLIENT, NodeId, RunId
 from agentflow.observe.explaining.masters import is_electing
 from agentflow.observe.explaining.nested_runs import slot_holders

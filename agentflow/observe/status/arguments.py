@@ -28,7 +28,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.errors.url_secrets import MASK, SECRET_NAME, hide_secrets
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of

@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow._util.text import shorten
 from agentflow.core.scheduling import MapHandle, TaskHandle
-from agentflow.execution.cache.fingerprints.files import File
+from agentflow.execution.fingerprints.files import File
 from agentflow.introspection.lookup import is_a
 from agentflow.observe.status.arguments import (
     BRACKETS,

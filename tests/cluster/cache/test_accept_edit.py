@@ -10,7 +10,7 @@ import pytest
 from cached import Notebook, cached_tasks
 
 import agentflow as af
-from agentflow.execution.submission.arguments import Wrapper
+from agentflow.execution.reach.wrappers import Wrapper
 
 SOURCE = """
     from pathlib import Path

@@ -340,9 +340,7 @@ FILES = """
 
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_files_count_by_their_contents(book, run_all, why, size, monkeypatch):
-    monkeypatch.setattr(
-        "agentflow.execution.cache.observing.facts.HASH_BYTES_PER_SEC", 0
-    )  # never time to spare
+    monkeypatch.setattr("agentflow.execution.file_facts.facts.HASH_BYTES_PER_SEC", 0)  # never time to spare
     sales, made = book.folder / "sales.csv", book.folder / "copy.txt"
     sales.write_text("a" * size)
     run_all(FILES)

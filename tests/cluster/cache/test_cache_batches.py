@@ -12,7 +12,7 @@ from agentflow.core.control.commands import CompletedRange
 from agentflow.execution.cache import survey
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.pack_set import PackSet
-from agentflow.execution.worker.worker_runner import WorkerRunner
+from agentflow.execution.launching.worker_runner import WorkerRunner
 
 COUNT = 400
 

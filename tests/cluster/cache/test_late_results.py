@@ -16,8 +16,8 @@ from agentflow.backends.realtime_backend import LeftRunning
 from agentflow.cluster.runs.run import progress_of
 from agentflow.execution.cache import pending, survey
 from agentflow.execution.global_state.calls import GivenUp, claim_call
+from agentflow.execution.launching.worker_runner import WorkerRunner
 from agentflow.execution.worker.batch_run import BatchRun
-from agentflow.execution.worker.worker_runner import WorkerRunner
 
 
 class Service:

@@ -19,7 +19,8 @@ import agentflow as af
 from agentflow.core.control.commands import AttemptState, ErrorReport, TaskWarning
 from agentflow.core.control.runs import AttemptRow
 from agentflow.core.nodes.messages import Printed
-from agentflow.execution.worker.failures import MAX_ERROR_CHARS, report_of
+from agentflow.errors.text_secrets import MAX_ERROR_CHARS
+from agentflow.execution.worker.failures import report_of
 from agentflow.monitoring.log_lines import JsonFormatter, TextFormatter
 from agentflow.observe.tables.rows import final_output
 

@@ -65,7 +65,7 @@ def kernel(folder, *, autoreload):
             return answer
 
         cell("import os, sys; sys.path.append(os.getcwd()); sys.dont_write_bytecode = True")
-        cell("import agentflow as af\nfrom agentflow.execution.cache.fingerprints.calls import code_digest")
+        cell("import agentflow as af\nfrom agentflow.execution.fingerprints.calls import code_digest")
         if autoreload:
             cell("%load_ext autoreload\n%autoreload 2")
         yield cell

@@ -10,11 +10,12 @@ import pytest
 from cached import cached_tasks
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints import value_parts
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.fingerprints.value_hash import ArgumentHash, Budget
-from agentflow.execution.cache.keys import KeyMaker, Repeats
+from agentflow.execution.cache.keys import KeyMaker
 from agentflow.execution.cache.values import pack
+from agentflow.execution.fingerprints import value_parts
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 
 LIMIT = 3
@@ -110,7 +111,7 @@ def test_a_small_array_has_the_digest_and_the_pickle_that_any_result_would_get(m
     found = stored()
     assert any(map(value_parts.is_small_array, results))
     for module in ("fingerprints.calls", "values"):
-        monkeypatch.setattr(f"agentflow.execution.cache.{module}.is_small_array", lambda _: False)
+        monkeypatch.setattr(f"agentflow.execution.{module}.is_small_array", lambda _: False)
     assert found == stored()
 
 

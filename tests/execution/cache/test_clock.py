@@ -5,9 +5,9 @@ import textwrap
 import pytest
 from cached import Notebook, cached_tasks
 
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.observing.hints import hints_of
 from agentflow.execution.cache.unchanged import ComputedAgain
+from agentflow.execution.fingerprints.calls import Fingerprinter
 
 PRELUDE = """
 import contextlib, dataclasses, datetime as dt, logging, sqlite3, sys, time

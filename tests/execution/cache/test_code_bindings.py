@@ -4,7 +4,7 @@ import types
 
 import pytest
 
-from agentflow.execution.cache.fingerprints.bindings import Bindings
+from agentflow.execution.fingerprints.bindings import Bindings
 
 WATCHED = """
 import os

@@ -9,7 +9,7 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.files import stamp_of
+from agentflow.execution.fingerprints.files import stamp_of
 
 
 def count(source, folder):

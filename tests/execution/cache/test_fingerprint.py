@@ -16,11 +16,12 @@ from hypothesis import strategies as st
 
 import agentflow as af
 from agentflow.core.scheduling import Call
-from agentflow.execution.cache.fingerprints import value_hash
-from agentflow.execution.cache.fingerprints.calls import ARGUMENT_BYTES, Fingerprinter
 from agentflow.execution.cache.survey import Survey
-from agentflow.execution.cache.unchanged import marks_of, unchanged
+from agentflow.execution.cache.unchanged import unchanged
+from agentflow.execution.fingerprints import value_hash
+from agentflow.execution.fingerprints.calls import ARGUMENT_BYTES, Fingerprinter
 from agentflow.execution.submission.compile import compile_flow
+from agentflow.execution.submission.marks import marks_of
 
 PRELUDE = """
 import abc, array, collections, contextlib, dataclasses, datetime, decimal, enum, fractions, functools, logging, math

@@ -14,7 +14,7 @@ from polling import SOON
 import agentflow as af
 from agentflow._util.system.own_group import is_own_group
 from agentflow.execution.cache import folder
-from agentflow.execution.cache.fingerprints import package_versions
+from agentflow.execution.fingerprints import package_versions
 
 pytestmark = pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 on_posix = pytest.mark.skipif(sys.platform == "win32", reason="Windows has access lists instead of modes")

@@ -13,7 +13,7 @@ from cached import Notebook
 from polling import SOON, until
 
 from agentflow.execution.cache import folder
-from agentflow.execution.cache.observing import folder_watch, inotify
+from agentflow.execution.file_facts import folder_watch, inotify
 from agentflow.remote.homes import home
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports which files are opened")

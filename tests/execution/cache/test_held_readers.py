@@ -7,11 +7,12 @@ import pytest
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
+from agentflow._util.diverting import original_of
 from agentflow.execution.cache.observing.observation import PATCHES
-from agentflow.execution.cache.observing.patches import original_of
 from agentflow.execution.cache.run_facts import hints_of_flow
-from agentflow.execution.cache.unchanged import ComputedAgain, marks_of
+from agentflow.execution.cache.unchanged import ComputedAgain
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.submission.marks import marks_of
 
 PRELUDE = """
 import functools, os

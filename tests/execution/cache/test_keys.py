@@ -12,8 +12,8 @@ from cached import Notebook, cached_tasks
 from notebook_functions import FOUND, NOT_STORED, service
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.calls import code_digest
-from agentflow.execution.cache.fingerprints.code_origin import is_local
+from agentflow.execution.fingerprints.calls import code_digest
+from agentflow.execution.reach.local_code import is_local
 from agentflow.introspection.bytecode import unknown_opcodes
 
 

@@ -4,8 +4,8 @@ import openai
 import pytest
 from cached import Notebook, cached_tasks
 
-from agentflow.execution.cache.fingerprints import query_variables, value_hash
-from agentflow.execution.cache.fingerprints.calls import code_digest
+from agentflow.execution.fingerprints import query_variables, value_hash
+from agentflow.execution.fingerprints.calls import code_digest
 
 SOURCE = """
     import numpy as np, pandas as pd, statsmodels.api as sm, statsmodels.formula.api as smf

@@ -3,8 +3,8 @@
 import threading
 
 from agentflow.execution.cache.observing import memo_files
-from agentflow.execution.cache.observing.facts import Aspect, current_fact
 from agentflow.execution.cache.observing.memo_files import files_of_memo, forget_outdated
+from agentflow.execution.file_facts.facts import Aspect, current_fact
 
 
 def test_a_call_that_finds_a_helper_empty_keeps_the_file_that_another_has_read_again(tmp_path, monkeypatch):

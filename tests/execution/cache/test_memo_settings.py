@@ -6,7 +6,7 @@ import warnings
 import pytest
 from cached import Notebook, cached_tasks
 
-from agentflow.execution.module_variables.plain_data import plain_parts
+from agentflow.execution.reach.plain_data import plain_parts
 from agentflow.introspection.cells import register_cell
 
 PRELUDE = """

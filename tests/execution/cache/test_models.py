@@ -11,8 +11,8 @@ import pytest
 from cached import Notebook, cached_tasks
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.value_hash import Budget
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.value_hash import Budget
 from agentflow.objects.lending import keep
 from agentflow.objects.shared_memory import can_map
 from agentflow.objects.sizes import size_bytes

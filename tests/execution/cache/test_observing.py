@@ -19,8 +19,8 @@ from cached import Notebook, close_files_of_xarray, reasons
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.calls import code_digest
 from agentflow.execution.cache.observing import randomness
+from agentflow.execution.fingerprints.calls import code_digest
 
 IMPORTS = """
 import asyncio, bz2, functools, glob, logging, os, random, secrets, shutil, sqlite3, subprocess, sys, tempfile, threading, time, uuid

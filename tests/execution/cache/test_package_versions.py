@@ -13,7 +13,7 @@ import pytest
 from cached import Notebook, cached_tasks
 
 from agentflow.execution.cache import folder
-from agentflow.execution.cache.fingerprints import package_versions
+from agentflow.execution.fingerprints import package_versions
 
 SOURCE = """
 import af_tools

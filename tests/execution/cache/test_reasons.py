@@ -3,9 +3,9 @@
 import pytest
 
 from agentflow.execution.cache import reasons
-from agentflow.execution.cache.part_names import code_part, is_package_part, name_in, package_part
 from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.execution.cache.unstored import warnings_about
+from agentflow.execution.fingerprints.part_names import code_part, is_package_part, name_in, package_part
 from agentflow.task_output.task_warnings import MIXED
 
 INTENDED, CHANGED, WRITTEN, OTHER = (

@@ -18,12 +18,13 @@ import pytest
 
 import agentflow as af
 from agentflow._util.context_variables import setting
-from agentflow.execution.cache.observing import facts, shortcuts
-from agentflow.execution.cache.observing.facts import Aspect, describe_change
+from agentflow.execution.cache.observing import shortcuts
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.journal import PendingFacts
 from agentflow.execution.cache.observing.observation import PATCHES, BatchObserver, Observation
-from agentflow.execution.cache.observing.patches import listener
+from agentflow.execution.file_facts import facts
+from agentflow.execution.file_facts.facts import Aspect, describe_change
+from agentflow.execution.global_state.listener import listener
 
 HINTS = [Hints(mentions_files=True)]
 

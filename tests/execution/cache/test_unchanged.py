@@ -16,8 +16,9 @@ import pandas as pd
 import pytest
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints.calls import code_digest
-from agentflow.execution.cache.unchanged import marks_of, unchanged
+from agentflow.execution.cache.unchanged import unchanged
+from agentflow.execution.fingerprints.calls import code_digest
+from agentflow.execution.submission.marks import marks_of
 
 HELPERS = """
 import functools, threading

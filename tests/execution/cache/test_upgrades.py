@@ -11,7 +11,7 @@ from cached import Notebook, reasons
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.fingerprints import value_hash
+from agentflow.execution.fingerprints import value_hash
 
 
 @pytest.mark.parametrize(

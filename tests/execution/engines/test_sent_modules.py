@@ -15,8 +15,8 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.execution.engines import sent_modules
-from agentflow.execution.processes.importer import Source
 from agentflow.execution.processes.run_code import CodeRecorder, RunCode, unpack_code
+from agentflow.execution.reach.local_code import Source
 
 
 def code(program, *, is_nested=False, **texts):

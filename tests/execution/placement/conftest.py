@@ -41,8 +41,8 @@ def notebook(tmp_path):
 @pytest.fixture
 def two_cores(monkeypatch):
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
-    monkeypatch.setattr("agentflow.execution.placement.placer.core_count", lambda: 2)
-    monkeypatch.setattr("agentflow.execution.placement.placer.has_gil", lambda: True)
+    monkeypatch.setattr("agentflow.execution.submission.placer.core_count", lambda: 2)
+    monkeypatch.setattr("agentflow.execution.submission.placer.has_gil", lambda: True)
 
 
 @pytest.fixture

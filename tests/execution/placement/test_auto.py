@@ -219,7 +219,7 @@ def test_a_model_is_loaded_only_once(notebook, auto):
 def test_without_a_gain_from_processes_calls_still_get_copies(
     notebook, two_cores, monkeypatch, name, value, why
 ):
-    monkeypatch.setattr(f"agentflow.execution.placement.placer.{name}", lambda: value)
+    monkeypatch.setattr(f"agentflow.execution.submission.placer.{name}", lambda: value)
     notebook.run("rows = [1]\ndef take(): return rows.pop()")
     with af.Cluster(masters=1, executor="auto") as cluster:
         assert (results(run := cluster.submit(notebook.take)), notebook.rows) == (1, [1])

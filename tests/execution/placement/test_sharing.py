@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from agentflow.execution.placement.sharing import ClassAndModuleState
+from agentflow.execution.snapshots.sharing import ClassAndModuleState
 
 HELPERS = """
 import numpy, pandas

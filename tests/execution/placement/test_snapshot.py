@@ -13,9 +13,9 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.core.scheduling import Call
-from agentflow.execution.placement.blobs import Blobs, read_blob
-from agentflow.execution.placement.contents import CallContents
-from agentflow.execution.placement.snapshot import PickledFunction
+from agentflow.execution.snapshots.blobs import Blobs, read_blob
+from agentflow.execution.snapshots.contents import CallContents
+from agentflow.execution.snapshots.snapshot import PickledFunction
 from agentflow.objects.scratch import Scratch
 from agentflow.serialization.constants import Constants
 

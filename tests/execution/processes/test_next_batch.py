@@ -11,9 +11,10 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.execution.admission import pool
+from agentflow.execution.launching import worker_runner
 from agentflow.execution.placement import function_placement
 from agentflow.execution.processes.process_batch import ProcessBatch
-from agentflow.execution.worker import batch_run, worker_runner
+from agentflow.execution.worker import batch_run
 
 COUNT, HELD = 3000, 100
 
@@ -28,7 +29,7 @@ CLUSTERS = {
 def cluster(request, monkeypatch):
     """A cluster with one process, whose batches are due for a successor on a machine of any speed."""
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 1)
-    monkeypatch.setattr("agentflow.execution.placement.placer.core_count", lambda: 1)
+    monkeypatch.setattr("agentflow.execution.submission.placer.core_count", lambda: 1)
     monkeypatch.setattr("agentflow.core.control.queue.next_batches.AHEAD_SECS", 1000)
     monkeypatch.setattr("agentflow.core.control.queue.next_batches.MIN_CPU_SHARE", 1e-9)
     monkeypatch.setattr(worker_runner, "FOLLOW_SECS", 1000)

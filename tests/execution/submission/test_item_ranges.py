@@ -12,7 +12,7 @@ import time
 import pytest
 
 import agentflow as af
-from agentflow.execution.cache.observing import facts
+from agentflow.execution.file_facts import facts
 from agentflow.execution.worker.slot_lending import is_in_task
 
 SEEN = contextvars.ContextVar("seen", default=None)

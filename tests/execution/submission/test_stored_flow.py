@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import agentflow as af
-from agentflow.execution.cache.unchanged import marks_of
 from agentflow.execution.submission.compile import compile_flow
+from agentflow.execution.submission.marks import marks_of
 from agentflow.serialization.pickling import dumps, unpack
 
 ITEMS = range(1000)

@@ -14,8 +14,8 @@ import pytest
 from polling import SOON, until_collected
 
 import agentflow as af
+from agentflow.execution.global_state.streams import give_stream, lift_veil
 from agentflow.execution.submission.shared_generators import MIN_PRUNED, EarlierRuns, Submission
-from agentflow.execution.task_context.streams import give_stream, lift_veil
 
 COUNT = 6
 

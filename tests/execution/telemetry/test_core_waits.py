@@ -61,7 +61,7 @@ def test_calls_that_compute_beside_other_programs_stay_in_processes_and_are_expl
     monkeypatch.setattr(pool, "choose", choose)
     monkeypatch.setattr(pool.ProcessPool, "_thread_limit", lambda *_, **__: 0)
     monkeypatch.setattr("agentflow.execution.admission.gate.core_count", lambda: 2)
-    monkeypatch.setattr("agentflow.execution.placement.placer.Placer._why_threads", lambda *_: "")
+    monkeypatch.setattr("agentflow.execution.submission.placer.Placer._why_threads", lambda *_: "")
     with af.Cluster(1, executor="auto") as cluster:
         cluster.map(time.sleep, [0.1] * 4, executor="processes").wait(SOON)
         with crowded_core() as core:

@@ -277,7 +277,7 @@ def test_traced_tasks_with_a_timeout_are_batched_and_each_span_covers_its_own_ca
 
 @pytest.mark.parametrize("kind", ["threads"])
 def test_a_coroutine_behind_one_that_blocks_its_loop_runs_elsewhere(cluster, gate, monkeypatch):
-    monkeypatch.setattr("agentflow.execution.worker.shared_slots.CLEANUP_SECS", 0.05)
+    monkeypatch.setattr("agentflow.execution.launching.shared_slots.CLEANUP_SECS", 0.05)
 
     async def work(blocks):
         return hang(gate) if blocks else None

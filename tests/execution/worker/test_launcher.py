@@ -11,10 +11,10 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Workflow
 from agentflow.execution.admission.gate import AdmissionGate
+from agentflow.execution.launching.launcher import WorkerRunner
 from agentflow.execution.submission.compile import compile_flow
 from agentflow.execution.telemetry.losses import LossTable
 from agentflow.execution.worker.call_runner import CallRunner
-from agentflow.execution.worker.launcher import WorkerRunner
 from agentflow.execution.worker.locks import ClusterLocks
 from agentflow.executors.threads import ThreadRunner
 from agentflow.objects import MemoryStore

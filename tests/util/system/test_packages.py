@@ -7,7 +7,7 @@ import sys
 import pytest
 
 from agentflow._util.system.packages import packages_in_use
-from agentflow.execution.cache.fingerprints.package_versions import version_of
+from agentflow.execution.fingerprints.package_versions import version_of
 
 
 @pytest.fixture

@@ -6,11 +6,12 @@ import random
 from typing import Any, Final
 
 from agentflow.errors.user_code import module_of
-from agentflow.execution.cache.observing.callers import caller
 from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import HookTable
-from agentflow.execution.cache.observing.randomness import NUMPY_SEED_BITS, PYTHON, overwrites_entropy
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
+from agentflow.execution.global_state.callers import caller
+from agentflow.execution.global_state.entropy import NUMPY_SEED_BITS, overwrites_entropy
+from agentflow.execution.global_state.hooks import PYTHON
 from agentflow.execution.global_state.numpy_generator import NUMPY
 
 

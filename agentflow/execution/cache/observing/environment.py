@@ -17,11 +17,11 @@ from typing import Any, Final, NamedTuple
 
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import module_of
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.observing.callers import Caller, caller
-from agentflow.execution.cache.observing.facts import VARIABLE, Fact, holds, state_of, state_of_variable
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.patches import listener
+from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of, state_of_variable
+from agentflow.execution.global_state.callers import Caller, caller
+from agentflow.execution.global_state.listener import listener
+from agentflow.execution.reach.local_code import is_local
 from agentflow.executors.variables import OF_A_SESSION
 
 _OF_A_SETTING: Final = re.compile(

@@ -15,7 +15,9 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.execution.cache.observing.facts import (
+from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
+from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, WRITE, Use
+from agentflow.execution.file_facts.facts import (
     ABSENT,
     CONTENTS,
     DATABASE,
@@ -38,9 +40,8 @@ from agentflow.execution.cache.observing.facts import (
     state_of,
     subject_of,
 )
-from agentflow.execution.cache.observing.folder_watch import WATCH, Window
-from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
-from agentflow.execution.cache.observing.paths import (
+from agentflow.execution.file_facts.folder_watch import WATCH, Window
+from agentflow.execution.file_facts.paths import (
     climbs,
     data_path,
     folder_for,
@@ -48,7 +49,6 @@ from agentflow.execution.cache.observing.paths import (
     is_within,
     local_path,
 )
-from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, WRITE, Use
 
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
 _BY_ANYONE: Final = "by this call or by another"

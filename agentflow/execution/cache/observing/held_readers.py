@@ -13,12 +13,12 @@ import weakref
 from collections.abc import Sequence
 from typing import Any, Final
 
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.fingerprints.value_hash import is_code
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.patches import bypasses_hook, hooked
-from agentflow.execution.submission.definitions import links_to_data
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.fingerprints.value_hash import is_code
+from agentflow.execution.reach.definitions import links_to_data
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.reach import CONTAINERS, Links, cells_of, parts_of, reach
 

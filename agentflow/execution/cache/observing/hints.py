@@ -16,15 +16,15 @@ from typing import Any, Final
 
 import msgspec
 
-from agentflow.execution.cache.fingerprints.cache_key import ignored_by
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.observing.callers import memo_name
 from agentflow.execution.cache.observing.hidden_reads import why_reads_are_hidden
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
-from agentflow.execution.cache.observing.paths import file_names, leaves
-from agentflow.execution.cache.observing.randomness import only_pauses
+from agentflow.execution.file_facts.paths import file_names, leaves
+from agentflow.execution.fingerprints.cache_key import ignored_by
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.global_state.callers import memo_name
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.pauses import only_pauses
 from agentflow.introspection.clock import ClockUse, clock_in, parses_dates
 from agentflow.introspection.code_reading import reading_of
 

@@ -13,16 +13,16 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from agentflow.execution.cache.observing.callers import Caller, caller
-from agentflow.execution.cache.observing.facts import DATABASE, Aspect, display_path
-from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import Hook, HookTable, WithShortcut
-from agentflow.execution.cache.observing.paths import file_names
-from agentflow.execution.cache.observing.replaced_files import replaced_file_reason
 from agentflow.execution.cache.observing.shortcuts import call_open, call_stat
 from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
 from agentflow.execution.cache.reasons import APPENDS
+from agentflow.execution.file_facts.facts import DATABASE, Aspect, display_path
+from agentflow.execution.file_facts.folder_watch import WATCH
+from agentflow.execution.file_facts.paths import file_names
+from agentflow.execution.file_facts.replaced_files import replaced_file_reason
+from agentflow.execution.global_state.callers import Caller, caller
 
 _PATH_KEYWORDS: Final = frozenset(
     {
@@ -431,5 +431,5 @@ FILE_HOOKS: Final[HookTable] = {
     "lxml.etree": {"parse": _watched(_reads(0))},
     "rasterio": {"open": _watched(_reads_or_writes)},
     "h5py": {"File.__init__": _method(_open)},
-    "agentflow.execution.cache.fingerprints.files": {"File.__new__": _declare},
+    "agentflow.execution.fingerprints.files": {"File.__new__": _declare},
 }

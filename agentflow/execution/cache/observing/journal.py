@@ -15,10 +15,10 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from agentflow.execution.cache.observing.facts import Aspect, Fact, state_in
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.paths import data_path, is_file_name
 from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND, FIND_TO_OPEN, READ, TEST, Use
+from agentflow.execution.file_facts.facts import Aspect, Fact, state_in
+from agentflow.execution.file_facts.paths import data_path, is_file_name
 
 Journal: TypeAlias = dict[tuple[Use, str, bytes], os.stat_result | None]
 """The status at the first use of each kind, in order; None if the file is missing or is being written.

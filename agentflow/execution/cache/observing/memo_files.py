@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from agentflow._util.system.forks import free_in_children, in_children
-from agentflow.execution.cache.observing.facts import FILE, Aspect, Fact, current_fact, is_unchanged, state_of
-from agentflow.execution.cache.observing.folder_watch import WATCH, Window
+from agentflow.execution.file_facts.facts import FILE, Aspect, Fact, current_fact, is_unchanged, state_of
+from agentflow.execution.file_facts.folder_watch import WATCH, Window
 
 _files: Final[dict[str, dict[tuple[Aspect, str], Fact | None]]] = {}
 _forgetting: Final = free_in_children(threading.RLock())

@@ -13,16 +13,16 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.calls import CODE_BYTES
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.value_hash import Budget
-from agentflow.execution.cache.fingerprints.value_parts import Incomparable
-from agentflow.execution.module_variables.finding import CONSTRUCTORS, called_among
-from agentflow.execution.module_variables.plain_data import PlainParts, plain_without
+from agentflow.execution.fingerprints.calls import CODE_BYTES
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import Budget
+from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.program_writes import ProgramWrites
-from agentflow.execution.module_variables.remembered import NO_ARGUMENTS, Remembered
-from agentflow.execution.submission.definitions import functions_called, functions_in
+from agentflow.execution.reach.definitions import functions_called, functions_in
+from agentflow.execution.reach.finding import CONSTRUCTORS, called_among
+from agentflow.execution.reach.plain_data import PlainParts, plain_without
+from agentflow.execution.reach.remembered import NO_ARGUMENTS, Remembered
 from agentflow.introspection.global_names import assigned_attributes
 from agentflow.introspection.statements import RESULT, Chain, definition_of, mentions_in
 

@@ -19,14 +19,14 @@ from types import FunctionType
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.execution.cache.fingerprints.code_origin import is_local
-from agentflow.execution.cache.observing.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
-from agentflow.execution.cache.observing.facts import subject_of
 from agentflow.execution.cache.observing.memo_files import forget_outdated, outdated_in
 from agentflow.execution.cache.observing.memo_settings import Digests, MemoSettings, settings_of
-from agentflow.execution.cache.part_names import code_part, settings_part
 from agentflow.execution.cache.reasons import CHANGED
-from agentflow.execution.module_variables.remembered import Remembered, memos_named, remembered_by
+from agentflow.execution.file_facts.facts import subject_of
+from agentflow.execution.fingerprints.part_names import code_part, settings_part
+from agentflow.execution.global_state.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
+from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.remembered import Remembered, memos_named, remembered_by
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED

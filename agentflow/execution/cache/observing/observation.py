@@ -11,30 +11,32 @@ import time
 import weakref
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePath
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
 from agentflow._util.patching import Patches
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task, positional_names
-from agentflow.execution.cache.fingerprints.files import File
 from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.environment import Lookups, observe_environment
-from agentflow.execution.cache.observing.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.folder_watch import WATCH, Window
 from agentflow.execution.cache.observing.held_readers import hook_readers
 from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.journal import Journal, PendingFacts, pending_facts, replay
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import Memo, MemoUse
-from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, bypasses_hook, listener
-from agentflow.execution.cache.observing.paths import is_file_name, is_within, leaves, may_hold_path
+from agentflow.execution.cache.observing.patches import Hook, Hooks, HookSet, bypasses_hook
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
+from agentflow.execution.file_facts.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
+from agentflow.execution.file_facts.folder_watch import WATCH, Window
+from agentflow.execution.file_facts.paths import is_file_name, is_within, leaves, may_hold_path
+from agentflow.execution.fingerprints.cache_key import ignored_by_task, positional_names
+from agentflow.execution.fingerprints.files import File
+from agentflow.execution.global_state.listener import listener
 from agentflow.execution.global_state.numpy_generator import NUMPY
+from agentflow.execution.reach.wrappers import function_in
 from agentflow.execution.submission.joint_calls import items_and_constants
 from agentflow.introspection.clock import word_for_now
 
@@ -81,13 +83,6 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     """Whether calls of its function have been seen to change those."""
     settings: tuple[tuple[bytes, bytes], ...] = ()
     """The notes that the cache needs on what its memoized helpers have made; see `memo_settings`."""
-
-
-class Observed(NamedTuple):
-    """A result with the findings of its call."""
-
-    value: Any
-    findings: Findings
 
 
 def clock_reason(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:

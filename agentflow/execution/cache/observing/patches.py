@@ -2,8 +2,7 @@
 
 Invariant: a hooked function returns, raises, pickles and has a fingerprint as before.
 
-A Python function keeps its identity and gets other code, so every reference to it is hooked. A native function cannot be
-changed, so a `Proxy` replaces it in the variables of all modules.
+A Python function is diverted, and a `Proxy` stands in for a native one; see `_util.diverting`.
 """
 
 from __future__ import annotations
@@ -16,13 +15,21 @@ import pkgutil
 import sys
 import types
 from collections.abc import Callable, Hashable, Iterator, Mapping
-from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.live_handles import USES_HANDLE
+from agentflow._util.diverting import (
+    PLACEHOLDER,
+    StandIn,
+    divert,
+    is_extension,
+    original_of,
+    rebind,
+    with_placeholder_filled,
+)
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import is_installed, module_of
-from agentflow.execution.global_state.threads import follow_threads, inherited
+from agentflow.execution.global_state.listener import listener
+from agentflow.execution.global_state.threads import follow_threads
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 Hook: TypeAlias = Callable[..., Any]
@@ -42,27 +49,15 @@ class WithShortcut(NamedTuple):
 HookTable: TypeAlias = Mapping[str, Mapping[str, Hook | WithShortcut]]
 """By module, and then by dotted names that are separated by spaces."""
 
-listener: Final[ContextVar[Any]] = inherited("agentflow_observation")
-"""The observation whose `notice(hook, args, kwargs)` is called before each hooked function.
-
-It stays set after its call has ended, and sees nothing then. Only one that `is_open` observes.
-"""
 
 _READS_CALLERS_VARIABLES: Final = "duckdb"
-_PLACEHOLDER: Final = "placeholder"
-_CALL_PLACEHOLDER: Final = compile(f"{_PLACEHOLDER!r}.__call__()", __file__, "eval")
+_CALL_PLACEHOLDER: Final = compile(f"{PLACEHOLDER!r}.__call__()", __file__, "eval")
 
 _proxies: Final[dict[int, Proxy]] = {}
 """By the id of the original. They are kept, so that one that the program still holds works with the next cache too.
 
 Any thread adds one with `setdefault`, and readers take a copy.
 """
-
-
-def note_handle_use() -> None:
-    """Keep the result of the observed call, if there is one, from being used again. Its key may not cover the handle."""
-    if (observation := listener.get()) is not None:
-        observation.uncacheable_reason = USES_HANDLE
 
 
 class Hooks:
@@ -199,7 +194,7 @@ def _hook(
         patches.set_attribute(owner, path.rpartition(".")[2], proxy)
         return
     proxies[id(target)] = proxy
-    if _is_extension(vars(owner)) and not isinstance(target, type):  # `rebind` leaves such a module alone
+    if is_extension(vars(owner)) and not isinstance(target, type):  # `rebind` leaves such a module alone
         patches.set_attribute(owner, path, proxy)
     if not isinstance(target, type) and (kind := type(target)) not in copyreg.dispatch_table:
         patches.undo_later((copyreg, kind), _unregister, kind)
@@ -236,86 +231,8 @@ def _choose(hook: Hook | None, original: Any, args: tuple[Any, ...], kwargs: dic
     return original if decorate is None else decorate(original)
 
 
-# --- Python functions -------------------------------------------------------------------------------------------
-
-
-def divert(patches: Patches, fn: types.FunctionType, choose: Callable[..., Any]) -> None:
-    """Give a function code that calls what `choose(a copy of the function, args, kwargs)` returns.
-
-    Several patches may divert one function, and end in any order. The caller holds their lock.
-    """
-    diversion = _diversions.get(fn)
-    if diversion is None or fn.__code__ is not diversion.detour:
-        diversion = _diversions[fn] = _Diversion(fn)
-    undo = functools.partial(diversion.remove, choose)
-    patches.undo_later(undo, undo)
-    diversion.add(choose)
-
-
-class _Diversion:
-    """The detour of a function. The lock of `Patches` guards its changes, and callers read `_choosers` once."""
-
-    def __init__(self, fn: types.FunctionType) -> None:
-        self._fn = fn
-        self._code = code = fn.__code__
-        self._copy = types.FunctionType(code, fn.__globals__, fn.__name__, fn.__defaults__, fn.__closure__)
-        self._copy.__kwdefaults__ = fn.__kwdefaults__
-        self._choosers: tuple[Callable[..., Any], ...] = ()
-        # Libraries skip the frames of their own files, to warn at the user's line.
-        self.detour = _filled(_detour(len(code.co_freevars)), self._choose).replace(
-            co_filename=code.co_filename,
-            co_firstlineno=code.co_firstlineno,
-            co_name=code.co_name,
-            co_qualname=code.co_qualname,
-        )
-
-    def add(self, choose: Callable[..., Any]) -> None:
-        self._choosers += (choose,)
-        vars(self._fn).setdefault("__wrapped__", self._copy)  # for `inspect.signature`
-        self._fn.__code__ = self.detour
-
-    def remove(self, choose: Callable[..., Any]) -> None:
-        self._choosers = tuple(other for other in self._choosers if other is not choose)
-        if self._choosers:
-            return
-        if self._fn.__code__ is self.detour:
-            self._fn.__code__ = self._code
-        if vars(self._fn).get("__wrapped__") is self._copy:
-            del vars(self._fn)["__wrapped__"]
-        if _diversions.get(self._fn) is self:
-            del _diversions[self._fn]
-
-    def _choose(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        chosen = self._copy
-        for choose in self._choosers:
-            chosen = choose(chosen, args, kwargs)
-        return chosen
-
-
-_diversions: Final[dict[types.FunctionType, _Diversion]] = {}
-
-
-@functools.cache
-def _detour(free_variables: int) -> types.CodeType:
-    """Return the code for `divert`. Python requires it to have as many free variables as the code that it replaces."""
-    names = ", ".join(f"_{at}" for at in range(free_variables))
-    call = f"{_PLACEHOLDER!r}.__call__(args, kwargs)(*args, **kwargs)"
-    make = eval(f"lambda {names}: lambda *args, **kwargs: {call} if True else [{names}]")
-    code: types.CodeType = make(*range(free_variables)).__code__
-    return code
-
-
-def _filled(code: types.CodeType, value: Any) -> types.CodeType:
-    return code.replace(co_consts=tuple(value if item == _PLACEHOLDER else item for item in code.co_consts))
-
-
-# --- Native functions -------------------------------------------------------------------------------------------
-
-
-class Proxy:
+class Proxy(StandIn):
     """Stands for a native function or class, and equals it, so that `os.stat in os.supports_fd` holds."""
-
-    __wrapped__: Any
 
     def __init__(self, original: Any, address: str) -> None:
         functools.update_wrapper(self, original, updated=())
@@ -337,7 +254,7 @@ class Proxy:
         frame = sys._getframe(1)
         while frame.f_back and module_of(frame).split(".")[0] == _READS_CALLERS_VARIABLES:
             frame = frame.f_back
-        code = _filled(_CALL_PLACEHOLDER, functools.partial(call, *args, **kwargs))
+        code = with_placeholder_filled(_CALL_PLACEHOLDER, functools.partial(call, *args, **kwargs))
         return eval(code, frame.f_globals, dict(frame.f_locals))
 
     @property  # type: ignore[misc]
@@ -380,11 +297,6 @@ class Proxy:
         return repr(self.__wrapped__)
 
 
-def original_of(thing: Any) -> Any:
-    """Return what a `Proxy` stands for, and anything else as it is."""
-    return thing.__wrapped__ if type(thing) is Proxy else thing
-
-
 def hooked(thing: Any) -> Any:
     """Return the `Proxy` of a native function, a tuple with those of its items, and anything else as it is."""
     if type(thing) is not tuple:
@@ -422,22 +334,3 @@ def _reduce_native(fn: Any) -> Any:
 def _unregister(kind: type) -> None:
     if copyreg.dispatch_table.get(kind) is _reduce_native:
         del copyreg.dispatch_table[kind]
-
-
-def rebind(replacements: Mapping[int, Any]) -> None:
-    """Replace objects, given by their ids, in the variables of `builtins` and of all modules written in Python."""
-    # The import system calls the functions of `posix`, and pickle finds native classes in their own modules.
-    native = set(sys.builtin_module_names) - {"builtins"}
-    for name, module in sys.modules.copy().items():
-        if name in native or not issubclass(type(module), types.ModuleType):
-            continue
-        space = object.__getattribute__(module, "__dict__")  # `vars` would load a lazy module
-        if replacements.keys().isdisjoint(map(id, list(space.values()))):
-            continue
-        if not _is_extension(space):
-            new = {key: replacements[id(old)] for key, old in space.copy().items() if id(old) in replacements}
-            space.update(new)
-
-
-def _is_extension(namespace: Mapping[str, Any]) -> bool:
-    return str(namespace.get("__file__")).endswith((".so", ".pyd"))

@@ -16,10 +16,10 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from agentflow.execution.cache.observing.facts import Aspect, Fact
 from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.observing.observation import Findings
-from agentflow.execution.cache.observing.paths import file_names
+from agentflow.execution.file_facts.facts import Aspect, Fact
+from agentflow.execution.file_facts.paths import file_names
 
 
 def with_facts_of_rows(

@@ -12,14 +12,14 @@ from pathlib import PurePath
 from stat import S_ISLNK, S_ISREG
 from typing import Any, Final
 
-from agentflow.execution.cache.observing.callers import caller
-from agentflow.execution.cache.observing.facts import secs_to_settle
-from agentflow.execution.cache.observing.folder_watch import WATCH
 from agentflow.execution.cache.observing.journal import MAX_ENTRIES
 from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import Hook
-from agentflow.execution.cache.observing.paths import folder_for, is_plain
 from agentflow.execution.cache.observing.uses import READ, WRITE, Use, use_of_stat
+from agentflow.execution.file_facts.facts import secs_to_settle
+from agentflow.execution.file_facts.folder_watch import WATCH
+from agentflow.execution.file_facts.paths import folder_for, is_plain
+from agentflow.execution.global_state.callers import caller
 
 _USE_OF_MODE: Final = dict.fromkeys(("w", "wb", "wt"), WRITE)
 if os.name == "posix":  # on Windows, `fstat` and `stat` give different times for `st_ctime`

@@ -15,11 +15,11 @@ import types
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from agentflow.execution.cache.observing.callers import caller
 from agentflow.execution.cache.observing.patches import Hook
+from agentflow.execution.global_state.callers import caller
 from agentflow.execution.global_state.calls import LOCK, call_here
 from agentflow.execution.global_state.torch_generator import turns_of_others
-from agentflow.execution.submission.definitions import is_users_function, links_to_data
+from agentflow.execution.reach.definitions import is_users_function, links_to_data
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import cells_of, imported_name, reach, value_of
 

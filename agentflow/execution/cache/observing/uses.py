@@ -6,8 +6,8 @@ import enum
 import sys
 from typing import Final
 
-from agentflow.execution.cache.observing.callers import Caller
-from agentflow.execution.cache.observing.facts import Aspect
+from agentflow.execution.file_facts.facts import Aspect
+from agentflow.execution.global_state.callers import Caller
 
 PATH_MODULES: Final = frozenset({"genericpath", "ntpath", "os", "pathlib", "posixpath"})
 """These only pass on a question of the user's code."""

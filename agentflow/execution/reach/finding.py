@@ -1,0 +1,437 @@
+"""Finds the variables of the user's imported modules that some functions use, and those that they write.
+
+The searches run none of the user's code.
+"""
+
+from __future__ import annotations
+
+import builtins
+import copy
+import enum
+import functools
+import importlib
+import inspect
+import sys
+from collections import deque
+from collections.abc import Collection, Iterable, Iterator
+from importlib.machinery import SourceFileLoader
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
+from typing import Any, Final, NamedTuple
+
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.execution.reach.definitions import code_in, is_named, is_users_function, uses_in
+from agentflow.execution.reach.local_code import SourceLoader, is_local
+from agentflow.executors.own_modules import module_attribute
+from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.global_names import assigned_attributes, assigned_globals, reassigned_attributes
+from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.parameter_writes import writes_first, writes_to
+from agentflow.introspection.reach import ABSENT, SCALARS, members_along
+from agentflow.serialization.memo_tokens import follow_memo
+
+FILLABLE: Final = (dict, list, set, deque)
+
+_PLACEHOLDERS: Final = 16
+"""A longer dict is not taken for a table of flags or of models that are still to be loaded."""
+
+CONSTRUCTORS: Final = ("__init__", "__post_init__", "__setstate__")
+_REFLECTION: Final = frozenset({"__dict__", "dir", "getattr", "vars"})
+
+_DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
+
+
+class ModuleVariable(NamedTuple):
+    """A global of an imported module, or an attribute of a class or a function in it.
+
+    Examples
+    --------
+    >>> ModuleVariable("string", ("Template", "delimiter")).read()
+    '$'
+    """
+
+    module: str
+    path: tuple[str, ...]
+
+    def __str__(self) -> str:
+        return ".".join([self.module, *self.path])
+
+    @property
+    def name(self) -> str:
+        """Its name in its owner."""
+        return self.path[-1]
+
+    @property
+    def owner(self) -> Any:
+        """The module, class or function that has it in this process, or `ABSENT`."""
+        owner: Any = sys.modules.get(self.module, ABSENT)
+        for name in self.path[:-1]:
+            owner = _attribute(owner, name)
+        return owner
+
+    def read(self) -> Any:
+        """Return its value in this process, or `ABSENT`."""
+        return _attribute(self.owner, self.name)
+
+    def write(self, value: Any) -> None:
+        """Assign it in this process. `ABSENT` deletes it."""
+        if value is not ABSENT:
+            setattr(self.owner, self.name, value)
+        elif self.read() is not ABSENT:
+            delattr(self.owner, self.name)
+
+
+def _attribute(owner: Any, name: str) -> Any:
+    if type(owner) is FunctionType and name in _DEFAULTS:
+        return getattr(owner, name)
+    has_variables = issubclass(type(owner), ModuleType | type)
+    return vars(owner).get(name, ABSENT) if has_variables else ABSENT
+
+
+def is_imported(module: str) -> bool:
+    """Return whether another process gets the same bytecode from the file of one of the user's modules.
+
+    Hooks such as pytest's rewrite it.
+    """
+    if module in ("__main__", "__mp_main__"):
+        return False
+    loader = module_attribute(sys.modules.get(module), "__loader__")
+    return type(loader) in (SourceFileLoader, SourceLoader) and is_local(module)
+
+
+def import_module(module: str) -> bool:
+    """Import a module in a worker, and return whether that has worked."""
+    try:
+        importlib.import_module(module)
+    except Exception:  # a call that does need it gets the same error, with its own traceback
+        return False
+    return True
+
+
+def module_of(fn: FunctionType) -> str:
+    """Return the name of the imported module whose globals a function uses, or "" if it has others."""
+    name = fn.__globals__.get("__name__")
+    is_in_module = (
+        isinstance(name, str) and getattr(sys.modules.get(name), "__dict__", None) is fn.__globals__
+    )
+    return str(name) if is_in_module and is_imported(str(name)) else ""
+
+
+def is_blank(value: Any) -> bool:
+    """Return whether a variable with this value has yet to be set up.
+
+    Examples
+    --------
+    >>> list(map(is_blank, [None, False, object(), {}, {"model": None}, {"weight": 3}]))
+    [True, True, True, True, True, False]
+    """
+    kind = type(value)
+    if kind is dict and len(value) <= _PLACEHOLDERS:
+        return all(entry is None or entry is False for entry in list(value.values()))
+    if kind in SCALARS or issubclass(kind, FILLABLE):
+        return not value
+    return kind is object  # a sentinel, or `ABSENT`
+
+
+def as_it_is_now(value: Any) -> Any:
+    """Return a value in a form that later entries do not change."""
+    return copy.copy(value) if issubclass(type(value), FILLABLE) else value
+
+
+# --- What code uses ---------------------------------------------------------------------------------------------
+
+
+class CodeSearch:
+    """The code that some calls reach, which grows as code is found in the values of variables.
+
+    Attributes
+    ----------
+    modules : set of str
+        The user's modules so far.
+    written : dict
+        The variables that the code writes, as of the latest `new_variables`.
+    """
+
+    def __init__(self, roots: Iterable[Any]) -> None:
+        self.modules: set[str] = set()
+        self.written: dict[ModuleVariable, Written] = {}
+        self._code: dict[int, Any] = {}
+        self._names: set[str] = set()
+        self._variables: set[ModuleVariable] = set()
+        self._is_complete = False
+        roots = list(roots)
+        self._names.update(map(name_of, filter(callable, roots)))
+        self.add(roots)
+
+    @property
+    def code(self) -> Collection[Any]:
+        """The functions, classes and modules."""
+        return self._code.values()
+
+    @property
+    def called(self) -> list[FunctionType]:
+        """The user's functions, without the methods that no code names."""
+        return functions_named(filter(is_users_function, self.code), self._names)
+
+    def add(self, roots: Iterable[Any]) -> None:
+        """Add what some code reaches."""
+        for each in code_in([each for each in roots if id(each) not in self._code]):
+            kind = type(each)
+            is_code = kind in (FunctionType, MEMOIZED, ModuleType) or issubclass(kind, type)
+            if not is_code or id(each) in self._code:
+                continue
+            self._code[id(each)] = each
+            self._is_complete = False
+            if kind is ModuleType and is_imported(each.__name__):
+                self.modules.add(each.__name__)
+            elif is_users_function(each):
+                analysis = reading_of(each.__code__)
+                self._names.update(analysis.names, analysis.strings)
+            elif issubclass(kind, type):
+                self.add([kind])  # its metaclass, which may keep singletons
+            elif kind is FunctionType and type(registry := vars(each).get("registry")) is MappingProxyType:
+                self.add(registry.values())  # the implementations of a `functools.singledispatch` function
+
+    def new_variables(self) -> list[ModuleVariable]:
+        """Return the variables that the code uses, except those that an earlier call has returned."""
+        if self._is_complete:
+            return []
+        self._is_complete = True
+        self.written = variables_written(self.called)
+        # A process must know its own value of a variable before a call assigns it.
+        used = dict.fromkeys([*_variables_used(self.code, self._names), *self.written])
+        new = [variable for variable in used if variable not in self._variables]
+        self._variables.update(new)
+        self.modules.update(variable.module for variable in new)
+        return new
+
+    def follow_memos(self) -> None:
+        """Have the program's `cache_clear()` of the modules' memoized functions reach other processes from now on."""
+        for each in self.code:
+            if type(each) is MEMOIZED and is_imported(str(each.__module__)):
+                follow_memo(each)
+
+    def attributes_set_up(self) -> frozenset[str]:
+        """Return the attributes that the code sets up or counts in, as in `if self.model is None: self.model = load()`."""
+        methods = [fn for fn in self.called if fn.__name__ not in CONSTRUCTORS]
+        return frozenset().union(*(reassigned_attributes(fn.__code__) for fn in methods))
+
+    def names(self, variable: ModuleVariable) -> bool:
+        """Return whether the code has the name of a variable."""
+        return variable.name in self._names
+
+    def may_assign(self, variable: ModuleVariable) -> bool:
+        """Return whether the code assigns a variable, or any attribute with its name."""
+        is_attribute = any(variable.name in assigned_attributes(fn.__code__) for fn in self.called)
+        return is_attribute or variable in self.written
+
+
+def functions_named(functions: Iterable[FunctionType], names: set[str]) -> list[FunctionType]:
+    """Leave out the methods that have none of these names, and that Python does not call by itself."""
+    return [fn for fn in functions if is_named(fn, names) or not _is_ordinary(fn.__name__)]
+
+
+def called_among(functions: Iterable[FunctionType], names: Iterable[str] = ()) -> list[FunctionType]:
+    """Return the user's functions among those that a call reaches, without the methods that none of them names.
+
+    The first is the call's own. `names` are further methods that may be called.
+    """
+    own = list(filter(is_users_function, functions))
+    named = {fn.__name__ for fn in own[:1]}.union(names, *(reading_of(fn.__code__).names for fn in own))
+    return functions_named(own, named)
+
+
+def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
+    """Return the variables that some code uses, without searching their values for further code."""
+    return set(CodeSearch(code).new_variables())
+
+
+def _variables_used(code: Collection[Any], names: Collection[str]) -> Iterator[ModuleVariable]:
+    """Yield the variables that some functions, classes and modules lead to, perhaps several times.
+
+    `names` are all the names in the code that can reach these. They select the attributes of classes and modules.
+    """
+    for each in code:
+        if type(each) is ModuleType:
+            yield from (variable for variable in _whole_module(each, names) if variable.name in names)
+        elif issubclass(type(each), type):
+            yield from _class_attributes(each, names)
+        elif is_users_function(each):
+            yield from _defaults(each)
+            for _, use, value in uses_in([each]):
+                yield from _variables_of_use(each, use, value, names)
+
+
+def _variables_of_use(
+    fn: FunctionType, use: Use, value: Any, names: Collection[str]
+) -> Iterator[ModuleVariable]:
+    if use.path is None:  # an import statement; what it binds has uses of its own
+        return
+    is_built_in = use.name not in fn.__globals__ and hasattr(builtins, use.name)
+    if use.scope == "global" and not is_built_in and _is_ordinary(use.name) and (module := module_of(fn)):
+        yield ModuleVariable(module, (use.name,))
+    if value is globals and (module := module_of(fn)):
+        yield from _whole_module(sys.modules[module], names)
+    members = members_along(value, use.path)
+    for (owner, _), name in zip(members, use.path, strict=False):
+        if is_imported(owner.__name__) and _is_ordinary(name):
+            yield ModuleVariable(owner.__name__, (name,))
+    last = members[-1][1] if members else value
+    if type(last) is ModuleType:  # as in `getattr(config, name)`
+        yield from _whole_module(last, names)
+
+
+def _whole_module(module: ModuleType, names: Collection[str]) -> Iterator[ModuleVariable]:
+    """Yield all data of a module, and the functions and classes that are named."""
+    if is_imported(module.__name__):
+        for name, value in vars(module).copy().items():
+            is_code = type(value) in (FunctionType, MEMOIZED, ModuleType) or issubclass(type(value), type)
+            if _is_ordinary(name) and (name in names or not is_code):
+                yield ModuleVariable(module.__name__, (name,))
+
+
+def _class_attributes(cls: type, names: Collection[str]) -> Iterator[ModuleVariable]:
+    if issubclass(cls, enum.Enum) or (variable := variable_of(cls)) is None:
+        return
+    # A library's base class keeps attributes of its own there.
+    may_read_any = not _REFLECTION.isdisjoint(names) and all(
+        is_local(base.__module__) for base in cls.__mro__[:-1]
+    )
+    for name, value in vars(cls).copy().items():
+        is_descriptor = hasattr(type(value), "__get__") and type(value) is not FunctionType
+        if (name in names or may_read_any) and _is_ordinary(name) and not is_descriptor:
+            yield ModuleVariable(variable.module, (*variable.path, name))
+
+
+def _defaults(fn: FunctionType) -> Iterator[ModuleVariable]:
+    """Yield the defaults that can be edited, as after `def price(x, settings=SETTINGS)`."""
+    groups = fn.__defaults__ or (), (fn.__kwdefaults__ or {}).values()
+    for name, defaults in zip(_DEFAULTS, groups, strict=True):
+        if not SCALARS.issuperset(map(type, defaults)) and (variable := variable_of(fn)):
+            yield ModuleVariable(variable.module, (*variable.path, name))
+
+
+def variable_of(code: Any) -> ModuleVariable | None:
+    """Return the variable under which an imported module has defined a function or a class, if it still has it."""
+    module, qualname = getattr(code, "__module__", None), getattr(code, "__qualname__", "")
+    if not (isinstance(module, str) and is_imported(module)):
+        return None
+    variable = ModuleVariable(module, tuple(qualname.split(".")))
+    return variable if variable.read() is code else None
+
+
+def _is_ordinary(name: str) -> bool:
+    """Return False for the names that Python sets, such as `__file__`."""
+    return not (name.startswith("__") and name.endswith("__"))
+
+
+# --- What code writes -------------------------------------------------------------------------------------------
+
+
+class Written(NamedTuple):
+    """The functions that assign a variable, and those that fill it."""
+
+    assigners: list[FunctionType]
+    fillers: list[FunctionType]
+
+    @property
+    def writers(self) -> list[FunctionType]:
+        """Both kinds."""
+        return [*self.assigners, *self.fillers]
+
+
+def variables_written(functions: Iterable[FunctionType]) -> dict[ModuleVariable, Written]:
+    """Return the variables that some of the user's functions write."""
+    found: dict[ModuleVariable, Written] = {}
+    for fn in functions:
+        for variable in _assigned_by(fn):
+            found.setdefault(variable, Written([], [])).assigners.append(fn)
+        for variable in _filled_by(fn):
+            found.setdefault(variable, Written([], [])).fillers.append(fn)
+    return found
+
+
+def _assigned_by(fn: FunctionType) -> set[ModuleVariable]:
+    found = set()
+    if (names := assigned_globals(fn.__code__)) and (module := module_of(fn)):
+        found = {ModuleVariable(module, (name,)) for name in names}
+    # Only a function that tests an attribute first can be setting it up.
+    if attributes := reassigned_attributes(fn.__code__):
+        for owner in _owners_in(fn):
+            found |= {ModuleVariable(owner.module, (*owner.path, name)) for name in attributes}
+    return found
+
+
+def _filled_by(fn: FunctionType) -> set[ModuleVariable]:
+    names = _names_filled(fn.__code__)
+    if not names:
+        return set()
+    used = set(_variables_used([fn], names))
+    for owner in _owners_in(fn, is_assigned_to=False):
+        used |= {ModuleVariable(owner.module, (*owner.path, name)) for name in names}
+    return {each for each in used if each.name in names and issubclass(type(each.read()), FILLABLE)}
+
+
+@functools.lru_cache(1024)
+def _names_filled(code: CodeType) -> frozenset[str]:
+    return frozenset(name for name in reading_of(code).names if writes_to(code, name))
+
+
+def _owners_in(fn: FunctionType, *, is_assigned_to: bool = True) -> Iterator[ModuleVariable]:
+    """Yield the modules and classes whose attributes a function may use. A module has an empty path.
+
+    For `state.model = load()`, the use of `state` has no attribute after it.
+    """
+    if fn.__code__.co_varnames[:1] == ("cls",) and (module := module_of(fn)):
+        yield ModuleVariable(module, tuple(fn.__qualname__.split(".")[:-1]))
+    for _, use, value in uses_in([fn]):
+        path = use.path or ()
+        members = members_along(value, path)
+        if use.path is None or (is_assigned_to and len(members) < len(path)):
+            continue
+        owner = members[-1][1] if members else value
+        if type(owner) is ModuleType and is_imported(owner.__name__):
+            yield ModuleVariable(owner.__name__, ())
+        elif issubclass(type(owner), type) and (variable := variable_of(owner)):
+            yield variable
+
+
+def setters_of(variable: ModuleVariable, written: Written) -> list[FunctionType]:
+    """Return the functions by which the program may have chosen the value of a variable that the calls also write.
+
+    Such a variable has a default that is applied on first use::
+
+        def load(path):           # a setter: the program can call it with another path
+            global _settings
+            _settings = read(path)
+
+        def get(key):
+            if _settings is None:
+                load("default.json")
+            return _settings[key]
+    """
+    candidates = filter(has_parameters, members_of(variable.owner))
+    mentioning = [fn for fn in candidates if variable.name in reading_of(fn.__code__).names]
+    return [fn for fn in mentioning if _is_setter(fn, variable, written)]
+
+
+def members_of(owner: Any) -> list[FunctionType]:
+    """List the user's functions in a module or a class."""
+    members = list(getattr(owner, "__dict__", {}).values())
+    functions = (each.__func__ if type(each) in (classmethod, staticmethod) else each for each in members)
+    return list(filter(is_users_function, functions))
+
+
+def _is_setter(fn: FunctionType, variable: ModuleVariable, written: Written) -> bool:
+    """Return whether a function writes a variable, and is either not the calls' own or tests nothing that it writes."""
+    own = variables_written([fn])
+    if fn not in written.writers:
+        return variable in own or variable.name in assigned_attributes(fn.__code__)
+    return all(writes_first(fn.__code__, each.name) for each in own)
+
+
+def has_parameters(fn: FunctionType) -> bool:
+    """Return whether a function takes anything but the class of a class method."""
+    code = fn.__code__
+    takes_any = code.co_flags & (inspect.CO_VARARGS | inspect.CO_VARKEYWORDS)
+    takes_class = code.co_varnames[:1] == ("cls",)
+    return bool(takes_any) or code.co_argcount + code.co_kwonlyargcount > takes_class
