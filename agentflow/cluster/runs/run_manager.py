@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
-from agentflow._util.live_handles import has_handles
+from agentflow._util.live_handles import future_types, has_handles
 from agentflow._util.system.garbage import CollectionWatcher
 from agentflow._util.text import some_of
 from agentflow.backends.backend import Backend, Callback
@@ -72,21 +72,20 @@ from agentflow.errors import (
     Unknown,
 )
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.unchanged import CodeMarks, differing_part, marks_of, note_retry
-from agentflow.execution.cache.values import is_evicted, loaded
-from agentflow.execution.engines.future_arguments import future_types
-from agentflow.execution.engines.table_futures import mark_futures
+from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.reach.definitions import definitions_of, functions_in
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
-from agentflow.execution.submission.definitions import definitions_of, functions_in
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
-from agentflow.execution.submission.repeats import Repeats
+from agentflow.execution.submission.marks import CodeMarks, differing_part, marks_of, note_retry
+from agentflow.execution.submission.repeats import Repeats, note_submission
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
+from agentflow.execution.submission.table_futures import mark_futures
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.telemetry.tracing import spans_here
+from agentflow.execution.worker.cached_results import is_evicted, loaded
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import level_here
@@ -210,6 +209,7 @@ class RunManager:
         part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
         `ClusterAPI.submit` documents the other parameters.
         """
+        note_submission()
         if reuse is not None:
             self._check_reused(reuse)
             self.start_caching()

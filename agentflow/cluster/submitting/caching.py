@@ -18,16 +18,15 @@ from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.core.control.commands import FIRST_CACHED, SubmitRun
 from agentflow.core.scheduling import Workflow
 from agentflow.core.task_ids import expander_id
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
-from agentflow.execution.cache.program_position import note_submission
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import ComputingTasks, RunHints, hints_of_flow
-from agentflow.execution.cache.unchanged import CodeMarks
-from agentflow.execution.cache.values import CachedValue, put_hit
+from agentflow.execution.cache.values import CachedValue
+from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.submission.compile import CallTable, Keep
+from agentflow.execution.submission.marks import CodeMarks
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
@@ -53,8 +52,7 @@ class Caching:
     def plan(
         self, flow: Workflow, settings: CallerSettings, repeats: Repeats | None, *, has_reuse: bool
     ) -> Plan | None:
-        """Begin a submission, and look its workflow up if there is a cache. `repeats` is as for `RunManager.submit`."""
-        note_submission()
+        """Look a workflow up if there is a cache. `repeats` is as for `RunManager.submit`."""
         if self._key_maker is None:
             return None
         plan = plan_flow(self._key_maker, flow, settings, repeats)
@@ -136,7 +134,7 @@ class Existing(NamedTuple):
 
     def store_hits(self, objects: ObjectStore) -> int:
         """Put the `hits` into the object store, and return their size there."""
-        return sum(put_hit(objects, attempt, hit) for attempt, hit in self.hits.items())
+        return sum(hit.put(objects, attempt) for attempt, hit in self.hits.items())
 
 
 def _new_attempts(tasks: Collection[TaskId]) -> dict[TaskId, AttemptId]:

@@ -31,17 +31,17 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
-from agentflow.execution.cache.entry_files import digest_of
-from agentflow.execution.cache.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
-from agentflow.execution.cache.fingerprints.package_versions import former_versions, noting_versions
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import Hints, names_in
-from agentflow.execution.cache.part_names import package_part
 from agentflow.execution.cache.reasons import OPTED_OUT
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.cache.versions import Versions
+from agentflow.execution.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
+from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.package_versions import former_versions, noting_versions
+from agentflow.execution.fingerprints.part_names import package_part
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of

@@ -18,17 +18,18 @@ from agentflow._util.graph_search import reachable
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.workflow import calls_in
-from agentflow.execution.cache.fingerprints.argument_strings import WITHOUT_CODE
-from agentflow.execution.cache.fingerprints.cache_key import function_in, ignored_by_task
-from agentflow.execution.cache.fingerprints.calls import Fingerprinter
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.code_origin import installed_name
 from agentflow.execution.cache.observing.computing import only_computes, parts_of_installed
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.observing.patches import hooked_natives
 from agentflow.execution.cache.survey import memos_in
+from agentflow.execution.fingerprints.argument_strings import WITHOUT_CODE
+from agentflow.execution.fingerprints.cache_key import ignored_by_task
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.code_origin import installed_name
+from agentflow.execution.reach.wrappers import function_in
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId

@@ -1,4 +1,4 @@
-"""Numbers the equal calls of a job, so that each has a key of its own."""
+"""Tells apart the submissions of a program, and the equal calls of one job."""
 
 from __future__ import annotations
 
@@ -51,3 +51,17 @@ class Repeats:
         """Count the calls since `begin`, because their workflow was submitted."""
         self._counts.update(self._new)
         self._committed = self._position
+
+
+_latest_submission = object()
+
+
+def note_submission() -> None:
+    """Note that a submission begins. Until the next one, a loop that has made it is still in the same round."""
+    global _latest_submission
+    _latest_submission = object()
+
+
+def latest_submission() -> object:
+    """Return an object that is another one after each `note_submission`, on any cluster."""
+    return _latest_submission

@@ -19,7 +19,7 @@ from fresh_process import fresh_process, in_fresh_process
 from polling import SOON
 
 import agentflow as af
-from agentflow.execution.cache.observing.patches import original_of
+from agentflow._util.diverting import original_of
 from agentflow.execution.cache.unchanged import ComputedAgain
 
 

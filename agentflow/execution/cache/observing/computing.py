@@ -10,9 +10,9 @@ from __future__ import annotations
 import functools
 from typing import Final
 
-from agentflow.execution.cache.fingerprints.cache_key import ignored_by
-from agentflow.execution.cache.fingerprints.code_hash import CodeHash
-from agentflow.execution.cache.fingerprints.value_hash import ValueHash
+from agentflow.execution.fingerprints.cache_key import ignored_by
+from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.value_hash import ValueHash
 
 _PACKAGES: Final = frozenset(
     {
