@@ -20,17 +20,22 @@ An order goes through these steps:
 4. `CallRunner.complete` stores the result or the exception and returns a `Completion`, which is sent to the
    masters. Small results are collected as `SmallOutcomes`, and are stored and reported together.
 
-The packages:
+The packages are layers. Each imports only those below it in this list, which import-linter enforces:
 
-- `submission` turns a workflow into calls, and `worker` has the steps above.
-- `placement` chooses between threads and processes for `executor=`, and takes the snapshots of functions.
+- `cache` finds the results that need not be computed again, for `cache=` and `reuse=`. Workers use it through the
+  interface in `worker.caching`, and only for such runs.
+- `launching` starts the orders of a worker on its executor: steps 1 and 2.
+- `admission` decides when a batch starts on a thread or in the pool, and `engines` runs one on Dask or Ray.
+- `processes` runs a batch in another process.
+- `worker` makes the calls and stores their results: steps 3 and 4.
+- `submission` turns a workflow into calls.
+- `placement` chooses between threads and processes for `executor=`.
 - `module_variables` gives processes the values that the program has assigned in its imported modules.
-- `admission` decides when a batch starts on a thread or in the pool. `processes` runs it in another process, and
-  `engines` on Dask or Ray.
-- `task_context` is what a task's code finds around it, and `global_state` keeps the seeds and the figures of concurrent
-  calls apart.
-- `cache` finds the results that need not be computed again, for `cache=` and `reuse=`.
-- `telemetry` measures the workers.
+- `snapshots` copies a function with its variables.
+- `task_context` is what a task's code finds around it, and `telemetry` measures the workers.
+- `fingerprints` tells whether code or data has changed.
+- `file_facts` describes the state of files, and `global_state` keeps the seeds and the figures of concurrent calls apart.
+- `reach` finds the functions and variables that a function uses.
 
 Below this package, `agentflow.executors` has the pools, which know nothing of tasks and runs.
 """

@@ -17,8 +17,6 @@ from agentflow.core.control.commands import Completion, Ended
 from agentflow.core.machine import Machine
 from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvariantViolated
-from agentflow.execution.cache.observing.observation import PATCHES
-from agentflow.execution.cache.serving import checks_of
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.batch_run import BatchRun, time_limit_secs
 from agentflow.execution.worker.call_arguments import HeldInputs
@@ -271,8 +269,9 @@ class VirtualTasks:
         # The real duration does not follow from the seed, so only the result is kept.
         call = functools.partial(contextvars.copy_context().run, self._perform, node_id, order, given)
         table = self._runner.table_in_memory(order)
-        is_observed = table is not None and bool(checks_of([order], table))
-        with PATCHES.held(is_cached=False) if is_observed else contextlib.nullcontext():
+        with (
+            self._runner.cache.hooks(order, table) if table and table.uses_cache else contextlib.nullcontext()
+        ):
             done = perform(call, clock=lambda: self._driver.now)
         return CallOutcome(done.value, done.error, started, finished)
 

@@ -9,9 +9,9 @@ from agentflow.cluster.run_check.survey import Survey
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError
+from agentflow.execution.cache.checks import checks_of
 from agentflow.execution.cache.lookup import find_entries
 from agentflow.execution.cache.run_facts import findings_of, needs_observation
-from agentflow.execution.cache.serving import checks_of
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.file_facts.facts import Fact, describe_change
 from agentflow.execution.fingerprints.calls import Fingerprinter

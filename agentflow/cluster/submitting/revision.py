@@ -139,7 +139,8 @@ def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
 
     That is so for an unfinished run, and for a workflow that a task returned. The next submission stores their results.
     """
-    if (keys := old.cache) is None:
+    keys: RunKeys | None = old.cache
+    if keys is None:
         return None
     if flow is None:
         unknown = CallKey(uncacheable_reason=REDEFINED)

@@ -11,10 +11,11 @@ import functools
 import importlib
 from collections.abc import Callable, Sequence
 
-from agentflow.execution.cache.ambient import Ambient, ambient_mismatch, ambient_of
+from agentflow.execution.module_variables.digests import digest_of_variables
 from agentflow.execution.module_variables.following import ModuleValues
 from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.processes.process_batch import prepare_process
+from agentflow.execution.reach.finding import is_imported
 from agentflow.executors.base import CallOutcome
 
 
@@ -23,7 +24,7 @@ def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
     snapshots = []
     all_values = []
     imports: list[str] = []
-    module_variables: list[tuple[str, str]] = []
+    names_by_module: dict[str, list[str]] = {}
     for placement in placements:
         snapshot = placement.snapshot  # read once, because another thread drops it when the run ends
         if snapshot:
@@ -32,33 +33,38 @@ def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:
         if offered := placement.offered:
             all_values.append(offered.values)
         imports += placement.needs.imports
-        module_variables += placement.needs.module_variables
-    return functools.partial(_load, snapshots, all_values, imports, ambient_of(module_variables))
+        for module, name in placement.needs.module_variables:
+            if is_imported(module):
+                names_by_module.setdefault(module, []).append(name)
+    in_program = [
+        (module, names, digest_of_variables(module, names)) for module, names in names_by_module.items()
+    ]
+    return functools.partial(_load, snapshots, all_values, imports, in_program)
 
 
 def _load(
     _snapshots: object,
     all_values: Sequence[ModuleValues],
     imports: Sequence[str],
-    program_modules: Sequence[Ambient],
+    in_program: Sequence[tuple[str, list[str], bytes]],
 ) -> str:
     """Import modules in a process, and return the name of one that differs from the program's, or "".
 
-    The process has already loaded `_snapshots`, by unpickling this call. Each `Ambient` is the digest of some variables
-    of one module, as the program has them.
+    The process has already loaded `_snapshots`, by unpickling this call. Each row of `in_program` has a module, the names
+    of some of its variables, and their digest in the program.
     """
     prepare_process()  # installs the hooks that calls need, as the start of a batch does
     for name in imports:
         importlib.import_module(name)
-    for ambient in program_modules:
-        importlib.import_module(ambient.module)
+    for module, _, _ in in_program:
+        importlib.import_module(module)
     for values in all_values:
         if unsent := values.follow().unsent:
             return unsent[0].variable.module
     # They are compared after all imports, since importing one module may change another.
-    for ambient in program_modules:
-        if ambient_mismatch([ambient]):
-            return ambient.module
+    for module, names, digest in in_program:
+        if digest_of_variables(module, names) != digest:
+            return module
     return ""
 
 

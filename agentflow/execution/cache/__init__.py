@@ -1,7 +1,10 @@
 """Finds the results that need not be computed again: on disk for `Cluster(cache=...)`, and in an earlier run for `reuse=`.
 
-Both ask the same two questions. Is it the same call? The package `fingerprints` answers that. Are the files that it used
-unchanged? The package `observing` records them as `facts`, which are checked at each lookup.
+Both ask the same two questions. Is it the same call? `execution.fingerprints` answers that. Are the files that it used
+unchanged? `observing` records them as `execution.file_facts`, which are checked at each lookup.
+
+This is the top layer of `execution`, and a cluster without `cache=` or `reuse=` never imports it. Workers enter it only
+through `worker_side`, and the process that makes the calls through `checks`.
 
 The *key* of a result combines the fingerprint of its call with the *receipt* of each dependency. A receipt has the digest
 of a value, so a task whose inputs were computed again to the same values keeps its key.
@@ -18,11 +21,11 @@ How a run uses the cache:
 An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
 
 `ambient` keeps out the results of a process whose environment or modules are not those that the key describes.
-`set_up` and `set_up_state` let in those of calls that load a model on first use, unless `loader_arguments` or
+`set_up` and `set_up_state` let in those of calls that load a model on first use, unless `module_variables.loader_arguments` or
 `program_position` finds that something else may have chosen it.
 `writes` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
 `lost_writes` keeps those of a call that changed a copy from calls on threads.
-`reasons` says which reasons for that need a warning, and `part_names` names what a message can blame.
+`reasons` says which reasons for that need a warning.
 `outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that
 unasked when a slow map repeats most of its tasks.
 `versions` notes each state of a function that a run has called, and `accepting` lets one state have the results of another.

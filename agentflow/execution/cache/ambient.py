@@ -9,28 +9,23 @@ calls set up for themselves need only come from the same inputs; see `set_up`.
 
 from __future__ import annotations
 
-import math
 import os
 import sys
 from collections.abc import Iterable, Sequence
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
-from agentflow.execution.cache.set_up import replacing
 from agentflow.execution.cache.set_up_state import MEMO_FILES, SetUpState
-from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.fingerprints.part_names import name_in
-from agentflow.execution.fingerprints.value_hash import Budget
-from agentflow.execution.fingerprints.value_parts import Incomparable
-from agentflow.execution.reach.finding import ModuleVariable, is_imported
+from agentflow.execution.module_variables.digests import (
+    ENVIRONMENT,
+    EVERYTHING,
+    digest_anywhere,
+    digest_of_variables,
+)
+from agentflow.execution.reach.finding import is_imported
 from agentflow.task_output.log_records import process_id
-
-ENVIRONMENT: Final = ""
-"""Takes the place of a module's name, for the environment."""
-
-EVERYTHING: Final = ""
-"""Takes the place of a variable's name, for code that may read any."""
 
 _REMEMBERED: Final = 1024
 
@@ -51,16 +46,6 @@ class Ambient(msgspec.Struct, frozen=True, array_like=True):
     process: object
     token: bytes
     set_up: tuple[SetUpState, ...] = ()
-
-
-class _Hash(CodeHash):
-    """Leaves out what differs between processes that run the same code."""
-
-    def add_generator_state(self, module: str, state: Any) -> None:
-        """Add nothing: a call that draws from it unseeded is not stored."""
-
-    def add_unloaded_edit(self, namespace: dict[str, Any]) -> None:
-        """Add nothing: an edit matters only if it changes the code."""
 
 
 def ambient_of(reads: Iterable[tuple[str, str]], set_up: tuple[SetUpState, ...] = ()) -> tuple[Ambient, ...]:
@@ -158,23 +143,4 @@ def is_untouched(ambient: Iterable[Ambient], changed: Iterable[str]) -> bool:
 
 
 def _digest(module: str, names: Sequence[str], set_up: Iterable[SetUpState]) -> bytes:
-    hidden = {state.variable: None for state in set_up}
-    whole: Any = os.environ if module == ENVIRONMENT else sys.modules[module]
-    variables = whole if module == ENVIRONMENT else vars(whole)
-    if EVERYTHING in names:
-        values = whole
-    else:
-        values = [
-            None if ModuleVariable(module, (name,)) in hidden else variables.get(name) for name in names
-        ]
-    return digest_anywhere(values, replacing(hidden)) or os.urandom(16)  # that equals no other
-
-
-def digest_anywhere(value: Any, replaced: Replaced) -> bytes:
-    """Implement `Digester`, with the same result in each process that has an equal value."""
-    hashed = _Hash(Budget(math.inf))
-    hashed.replaced = replaced
-    try:
-        return hashed.digest_of(value)
-    except Incomparable:
-        return b""
+    return digest_of_variables(module, names, {state.variable for state in set_up})

@@ -14,6 +14,7 @@ import msgspec
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.keys import Surveyor, combine_digests
+from agentflow.execution.cache.private_files import unlink
 from agentflow.execution.cache.values import Packed, new_token, pack
 from agentflow.ids import AttemptId
 from agentflow.serialization.pickling import unpack
@@ -52,6 +53,10 @@ class FarFolder(msgspec.Struct, frozen=True):
     def is_seen(self) -> bool:
         """Whether this process may use the folder."""
         return os.access(self.probe, os.R_OK | os.W_OK)
+
+    def close(self) -> None:
+        """Delete the probe."""
+        unlink(self.probe)
 
     def write(self, attempt: AttemptId, value: Any, in_use: Classes) -> Written | None:
         """Hash and write a result. Return None if the program must fetch it for that. `in_use` came with its call."""

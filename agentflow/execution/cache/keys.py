@@ -21,7 +21,7 @@ import os
 import platform
 import zlib
 from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -32,7 +32,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.folder import CacheFolder, folder_at
-from agentflow.execution.cache.observing.hints import Hints, names_in
+from agentflow.execution.cache.observing.hints import names_in
 from agentflow.execution.cache.reasons import OPTED_OUT
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
@@ -147,14 +147,6 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     def checksums(self, inputs: Sequence[bytes]) -> KeyChecksums:
         """Return the checksums of what went into the key."""
         return KeyChecksums(parts_of(self.reaches), self.arguments, tuple(map(zlib.crc32, inputs)))
-
-
-class Checks(NamedTuple):
-    """What a call reads from the process that runs it, and the hints for its observation."""
-
-    ambient: list[Ambient]
-    hints: Sequence[Hints]
-    is_cached: bool = True
 
 
 # Pickled into homes: its module, its name and the order of its fields must stay.

@@ -12,7 +12,7 @@ import os
 import time
 import zlib
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
@@ -27,14 +27,13 @@ from agentflow.core.scheduling.handles import Call
 from agentflow.core.task_ids import ParsedId, item_position
 from agentflow.errors import InvalidConfig, ObjectLost
 from agentflow.execution.cache import lookup, reasons
-from agentflow.execution.cache.ambient import ENVIRONMENT, ambient_mismatch, is_untouched
+from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.keys import (
     CallKey,
-    Checks,
     KeyChecksums,
     RunKeys,
     Surveyor,
@@ -43,8 +42,6 @@ from agentflow.execution.cache.keys import (
     map_receipt,
 )
 from agentflow.execution.cache.lost_writes import notes_of_lost_write
-from agentflow.execution.cache.observing.hints import Hints
-from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
@@ -55,11 +52,11 @@ from agentflow.execution.file_facts.facts import ABSENT, Aspect, Fact
 from agentflow.execution.file_facts.paths import is_within
 from agentflow.execution.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.module_variables.digests import ENVIRONMENT
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.compile import CallTable
-from agentflow.execution.task_context.copied_variables import is_sent_by_value
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import ON_ENGINE, EngineValue
@@ -72,55 +69,11 @@ _CALL: Final = TaskKind.CALL
 _GATHERS: Final = (TaskKind.GATHER, TaskKind.OPTIONAL_GATHER)
 _UNKNOWN: Final = Receipt()
 _UNOBSERVED: Final = Findings(uncacheable_reason="what it did was not observed")
-_NO_KEY: Final = CallKey()
+NO_KEY: Final = CallKey()
 """Stands for the key of a task without a function."""
 
 _HITS_SEARCHED: Final = 32
 """How many cached rows of a map are read to find one with a value."""
-
-
-def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Checks]:
-    """Return the checks of those attempts whose results may be stored in a cache, or reused."""
-    if not (table.cache or table.hints):
-        return {}
-    if rows := orders[0].rows:
-        return _joint_checks(rows, table)
-    found = {}
-    shared: dict[int, Checks] = {}  # so that a batch sends those of a map to its process once
-    for attempt, kind, at in zip(*columns_of(orders, "attempt", "kind", "call"), strict=True):
-        if kind not in CALLS:
-            continue
-        if table.cache and (call := table.cache.calls.get(_task_at(table, kind, at), _NO_KEY)).digest:
-            if (key := id(call.reaches)) not in shared:
-                shared[key] = Checks(call.ambient, [reach.hints for reach in call.reaches])
-            found[attempt] = shared[key]
-        elif table.hints and (hints := table.hints_at(at)):
-            if (key := id(hints)) not in shared:
-                shared[key] = Checks([], hints, is_cached=False)
-            found[attempt] = shared[key]
-    return found
-
-
-def _joint_checks(rows: Sequence[Order], table: CallTable) -> dict[AttemptId, Checks]:
-    """Return the checks of the attempt that carries these rows, which have to cover the code in all their items."""
-    distinct = list({id(checks): checks for checks in checks_of(rows, table).values()}.values())
-    if len(distinct) > 1:
-        ambient = [each for checks in distinct for each in checks.ambient]
-        hints = [each for checks in distinct for each in checks.hints]
-        distinct = [Checks(ambient, hints, is_cached=any(checks.is_cached for checks in distinct))]
-    return {rows[0].attempt: distinct[0]} if distinct else {}
-
-
-def for_copies(checks: Mapping[AttemptId, Checks]) -> dict[AttemptId, Checks]:
-    """Adapt checks to calls on a snapshot in this process, whose memoized helpers have caches of their own."""
-
-    def adapted(hints: Hints) -> Hints:
-        memos = [detached(memo) if is_sent_by_value(memo.helper) else memo for memo in hints.reading_memos]
-        return msgspec.structs.replace(hints, reading_memos=tuple(memos))
-
-    distinct = {id(old): old for old in checks.values()}
-    made = {key: old._replace(hints=list(map(adapted, old.hints))) for key, old in distinct.items()}
-    return {attempt: made[id(old)] for attempt, old in checks.items()}
 
 
 class _CheckedCode(msgspec.Struct, frozen=True):
@@ -170,8 +123,8 @@ class Serving:
         self._attempts, self._ids, self._kinds, self._missing, positions = columns_of(
             orders, "attempt", "id", "kind", "missing", "call"
         )
-        self._tasks = list(map(functools.partial(_task_at, table), self._kinds, positions))
-        self._calls = [table.cache.calls.get(task, _NO_KEY) for task in self._tasks]
+        self._tasks = list(map(functools.partial(task_at, table), self._kinds, positions))
+        self._calls = [self._keys.calls.get(task, NO_KEY) for task in self._tasks]
         self._surveyor: Surveyor | None = None
         self._workflow = sendable(table.cache.workflow)
         self._ended = time.monotonic()
@@ -390,7 +343,7 @@ class Serving:
         if type(value) is CachedValue:
             return value.receipt
         try:
-            if kind in CALLS and self._calls[at] is not _NO_KEY:
+            if kind in CALLS and self._calls[at] is not NO_KEY:
                 return self._examine_call(at, value, secs, findings or _UNOBSERVED)
             if kind is TaskKind.EXPAND:
                 return self._examine_items(at, value)
@@ -608,7 +561,7 @@ class Serving:
         return [attempt for _, attempt in sorted(self._orders[at].inputs[1:])]
 
 
-def _task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
+def task_at(table: CallTable, kind: TaskKind, position: int) -> TaskId:
     """Return the id under which an order has its `CallKey`."""
     if kind is _CALL:
         return table.name_at(position)

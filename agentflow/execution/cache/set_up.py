@@ -14,16 +14,16 @@ import dataclasses
 import os
 from collections import deque
 from collections.abc import Collection, Mapping, Sequence
-from types import FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, Final
 
 from agentflow.execution.cache import reasons
 from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.set_up_state import Digester, SetUpState, first_entries, loaders_of
 from agentflow.execution.fingerprints.cache_key import ALL_GLOBALS, ignored_by
-from agentflow.execution.fingerprints.code_hash import Replaced
 from agentflow.execution.fingerprints.copy_hash import digest_of_copy
 from agentflow.execution.fingerprints.part_names import code_part
+from agentflow.execution.module_variables.digests import replacing
 from agentflow.execution.module_variables.loader_arguments import Loaders
 from agentflow.execution.module_variables.program_writes import only_resets
 from agentflow.execution.reach.definitions import functions_in, is_users_function
@@ -38,15 +38,6 @@ from agentflow.execution.reach.finding import (
     variables_written,
 )
 from agentflow.introspection.reach import ABSENT
-
-
-def replacing(values: Mapping[ModuleVariable, Any]) -> Replaced:
-    """Return the form in which a `CodeHash` takes other values for some variables."""
-    found = {}
-    for variable, value in values.items():
-        owner = variable.owner
-        found[id(vars(owner) if type(owner) is ModuleType else owner), variable.name] = value
-    return found
 
 
 @dataclasses.dataclass

@@ -22,12 +22,12 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.system.forks import free_in_children
-from agentflow.execution.cache.ambient import ENVIRONMENT, EVERYTHING, Ambient, ambient_of, digest_anywhere
+from agentflow.execution.cache.ambient import Ambient, ambient_of
 from agentflow.execution.cache.file_digests import file_digest
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
-from agentflow.execution.cache.set_up import SetUp, earlier_set_up, replacing
+from agentflow.execution.cache.set_up import SetUp, earlier_set_up
 from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.fingerprints.bindings import Bindings
 from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
@@ -44,6 +44,7 @@ from agentflow.execution.fingerprints.part_names import (
 )
 from agentflow.execution.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.fingerprints.value_parts import Incomparable
+from agentflow.execution.module_variables.digests import ENVIRONMENT, EVERYTHING, digest_anywhere, replacing
 from agentflow.execution.reach.definitions import is_users_function
 from agentflow.execution.reach.finding import ModuleVariable
 from agentflow.execution.reach.local_code import is_local

@@ -4,7 +4,5 @@
 - `engine_batch` sends a batch, `engine_calls` packs it, and `engine_job` runs it on the engine.
 - `pickle_pieces` lets its large arguments travel separately, and still share objects with the rest.
 - `sent_modules` lets programs with different modules take turns in a worker.
-- `future_arguments` and `table_futures` replace the engines' futures by their values, and `engine_classes` gives those the
-  classes of the call.
-- `dask_tasks` evaluates the nodes of a Dask graph.
+- `engine_classes` gives the values of futures the classes of the call.
 """

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import functools
 import pickle
 import threading
@@ -19,10 +18,6 @@ from agentflow.core.nodes.order_range import attempts_of
 from agentflow.core.scheduling import TaskPriority
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import ParsedId
-from agentflow.errors import Unpicklable
-from agentflow.execution.cache.far_writes import FarFolder
-from agentflow.execution.cache.private_files import unlink
-from agentflow.execution.cache.serving import Serving
 from agentflow.execution.engines.engine_calls import Arguments, Packer
 from agentflow.execution.engines.engine_classes import definitions_by_engine_id
 from agentflow.execution.engines.engine_job import (
@@ -39,6 +34,7 @@ from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.future_arguments import FutureArgument
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, Stack
+from agentflow.execution.worker.caching import FarFolder
 from agentflow.execution.worker.completions import BatchLost
 from agentflow.execution.worker.open_orders import OpenOrders
 from agentflow.execution.worker.running_batch import WorkerServices
@@ -51,7 +47,6 @@ from agentflow.executors.remote import SentOutcome, unpack_outcome
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId
 from agentflow.objects.engine_values import EngineValue
-from agentflow.serialization.packing import pack
 from agentflow.serialization.pickling import dumps
 from agentflow.task_output.live_output import LiveOutput
 from agentflow.task_output.log_records import process_id, settings
@@ -112,7 +107,7 @@ class EngineBatch(EngineCall):
         self._references: Sequence[Any] = ()
         """Those of the reports that are being completed."""
         self._execution = b""
-        self._probe = ""
+        self._folder: FarFolder | None = None
         self._deaths: dict[int, int] = {}
         """The run's `engine_deaths`. They outlast an attempt, since that ends if a death takes one of its inputs."""
 
@@ -157,7 +152,7 @@ class EngineBatch(EngineCall):
         is_suspect = bool(self._deaths) and any(each.task in self._deaths for each in orders)
         self.runs_alone = len(orders) == 1 and self._deaths.get(first.task, 0) >= SUSPECT_DEATHS
         if cache is not None:
-            cache = msgspec.structs.replace(cache, keys=Serving(calls.objects, orders, table).keys())
+            cache = calls.cache.with_keys(cache, orders, table)
         # The results of a joint call are divided here.
         may_leave_values = calls.objects.holds_engine_values and not first.rows
         job = EngineJob(
@@ -207,15 +202,12 @@ class EngineBatch(EngineCall):
 
     def _far_folder(self, table: CallTable) -> FarFolder | None:
         """Return the run's cache without keys, unless the engine's workers cannot use it."""
-        keys = table.cache
-        if keys is None or keys.path in _unseen.get(self._adapter, ()):
+        if table.cache is None or table.cache.path in _unseen.get(self._adapter, ()):
             return None
-        with contextlib.suppress(OSError, Unpicklable):  # this process then uses it, and reports its errors
-            if not self._probe:
-                self._probe = keys.folder.new_probe()
-                weakref.finalize(self, unlink, self._probe)
-            return FarFolder(keys.path, self._probe, pack(keys.classes, "a class"), {})
-        return None
+        if self._folder is None and (folder := self._calls.cache.far_folder(table)) is not None:
+            self._folder = folder
+            weakref.finalize(self, folder.close)
+        return self._folder
 
     def lose(self, positions: tuple[int, ...]) -> None:  # noqa: D102
         for at in positions:
@@ -267,8 +259,8 @@ class EngineBatch(EngineCall):
         with self._lock:
             self._arguments.hold_briefly()
             self._inputs, self._arguments = [], Arguments()
-            if self._probe:
-                unlink(self._probe)
+            if self._folder is not None:
+                self._folder.close()
             if outcome.error is None and self._is_first_execution(received.progress):
                 return self._complete(received)
             outcome.error = outcome.error or BatchLost(f"its worker of {self._adapter.name} died")

@@ -20,7 +20,6 @@ from agentflow.core.nodes.joint_orders import rows_in
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call
 from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
-from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.engines.engine_job import LARGE_BYTES, read_input, read_item
 from agentflow.execution.engines.pickle_pieces import Piece, Pieces, Places, parcel_of
 from agentflow.execution.processes.run_code import CodeRecorder
@@ -30,7 +29,7 @@ from agentflow.execution.submission.future_arguments import FutureArgument, pick
 from agentflow.execution.submission.stored_flow import SentHandles
 from agentflow.execution.submission.table_futures import checked_futures, count_sharing
 from agentflow.execution.worker.attempt import BatchContext
-from agentflow.execution.worker.cached_results import loaded
+from agentflow.execution.worker.cached_results import is_cached, loaded
 from agentflow.execution.worker.call_arguments import InputsLost, inputs_lost
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.executors.adapter import Adapter, InputLost
@@ -275,7 +274,7 @@ class Packer:
         forms = self._objects.derived(key)
         if (sent := forms.get(engine)) is None or sent.is_lost:
             value = self._objects.kept(key).value
-            if type(value) is CachedValue and self._is_readable(value):
+            if is_cached(value) and self._is_readable(value):
                 self.reads_cache = True
                 self.load.size_bytes += value.size
                 return self._inline(value)
@@ -285,8 +284,8 @@ class Packer:
             sent = forms[engine] = self.load.send(parcel)
         return self._inline(self._part(sent))
 
-    def _is_readable(self, value: CachedValue) -> bool:
-        """Return whether the job can load a value from the cache, and that saves a transfer."""
+    def _is_readable(self, value: Any) -> bool:
+        """Return whether the job can load a `CachedResult` from the cache, and that saves a transfer."""
         keys = self._table.cache
         is_own = keys is not None and all(each.folder == keys.path for each in value.parts or (value,))
         return self._may_read_cache and is_own and value.size >= LARGE_BYTES
@@ -303,7 +302,7 @@ class Packer:
             if attempt not in self._sources:
                 self._sources[attempt] = self._objects.kept(("value", attempt)).value
             source = self._sources[attempt]
-            if type(source) is CachedValue and source.parts and self._is_readable(source.parts[item]):
+            if is_cached(source) and source.parts and self._is_readable(source.parts[item]):
                 self.reads_cache = True
                 self.load.size_bytes += source.parts[item].size
                 return self._inline(Reference(loaded, source.parts[item], attempt))

@@ -598,7 +598,7 @@ class WorkerRunner:
         left += self._factory.close(timeout_secs)
         for batch in list(self._batches.values()):  # their calls outlast the worker
             batch.cut()  # stores the results of their earlier calls
-            batch.work.pending.start = None  # the program may now delete the cache's folder
+            batch.work.pending.refuse_late_results()  # the program may now delete the cache's folder
         waiting = list(self.locked.values())
         self.forsake()  # tasks that are still running keep their locks until the leases expire
         for locked in waiting:

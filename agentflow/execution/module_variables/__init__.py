@@ -7,12 +7,11 @@ own.
 A module's *set-up* is what the calls' own code assigns or fills there: a flag, a model that is loaded on first use, or a
 memo. It belongs to its process.
 
-- `finding` lists the variables that code uses, and those that it writes.
-- `comparing` fingerprints and pickles a value, in the same way in the program and in a process. `plain_data` takes
-  settings apart, and `remembered` finds those in a memoized function.
+- `comparing` fingerprints and pickles a value, in the same way in the program and in a process. `digests` does
+  that for several variables, where none is sent.
 - `import_values` reads in a module's file what each import makes anew, such as a temporary folder, and `program_writes` looks
   in the program's source for an assignment.
 - `offering` takes the values at submission, and `following` applies them in a process. `set_up_checks` warns
-  of a set-up that differs from the program's.
+  of a set-up that differs from the program's, and `loader_arguments` tells whether one may depend on arguments.
 - `unsent` refuses or warns where workers get no values: at a home, on other machines and on an engine.
 """

@@ -38,10 +38,6 @@ from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
 from agentflow.core.task_ids import ParsedId, expander_id
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
-from agentflow.execution.cache.keys import RunKeys
-from agentflow.execution.cache.observing.hints import Hints
-from agentflow.execution.cache.reused_items import ReusedItems
-from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
@@ -117,7 +113,7 @@ class CallTable:
     reused : ReusedItems or None
         Without a cache, the results that its dynamic maps may take from an earlier run.
     hints : RunHints or None
-        The hints for observing its calls, if they may use files.
+        The hints for observing its calls, if they may use files. Only the package `cache` looks into these three.
     is_copy : bool
         Whether it was unpickled, so that its functions have copies of the program's variables.
     classes : dict
@@ -153,9 +149,9 @@ class CallTable:
     about: tuple[Workflow, CodeMarks] | bytes | None = None
     traceparent: str = ""
     settings: CallerSettings = field(default_factory=CallerSettings)
-    cache: RunKeys | None = None
-    reused: ReusedItems | None = None
-    hints: RunHints | None = None
+    cache: Any = None
+    reused: Any = None
+    hints: Any = None
     is_copy: bool = False
     classes: Classes = field(default_factory=dict)
     code: bytes = b""
@@ -172,6 +168,11 @@ class CallTable:
     _names: list[TaskId] = field(default_factory=list)
     _reader_counts: Counter[int] | None = None
     _constants: Sequence[Any] | None = None
+
+    @property
+    def uses_cache(self) -> bool:
+        """Whether its workers need the package `cache`, for `cache=` or for `reuse=`."""
+        return self.cache is not None or self.reused is not None or self.hints is not None
 
     def constants(self) -> Sequence[Any]:
         """Return the sentinels, strings and tuples that keep their identity in the results of calls on threads."""
@@ -245,13 +246,6 @@ class CallTable:
             self._names = list(self.position)
         return self._names[at]
 
-    def hints_at(self, at: int) -> tuple[Hints, ...]:
-        """Return the hints of the call at a position, in a table that has `hints`."""
-        assert self.hints is not None, "the caller has checked"
-        if not self.hints.others:
-            return self.hints.usual
-        return self.hints.of(ParsedId(self.name_at(at)).without_expander)
-
     def __deepcopy__(self, memo: object) -> CallTable:
         return self
 
@@ -301,9 +295,9 @@ def _read_table(
     about: bytes | None,
     traceparent: str = "",
     settings: CallerSettings | None = None,
-    cache: RunKeys | None = None,
-    reused: ReusedItems | None = None,
-    hints: RunHints | None = None,
+    cache: Any = None,
+    reused: Any = None,
+    hints: Any = None,
 ) -> CallTable:
     table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable), is_copy=True)
     table.about, table.traceparent, table.cache, table.reused = about, traceparent, cache, reused

@@ -1,14 +1,12 @@
-"""Runs the orders of a worker. The guide of `agentflow.execution` defines the words and has the steps.
+"""Makes the calls of a worker, and stores their results. The guide of `agentflow.execution` defines the words and has the steps.
 
 From an order to its call, in reading order:
 
-- `launcher` and `worker_runner` receive the orders, and report their completions. `open_orders` has the unreported ones.
-- `work` is what the worker keeps about one batch. `running_batch` is the interface to a batch on any executor, and
-  `batch_factory` chooses its implementation: `thread_batch`, `single_attempt`, or that of `processes` or `engines`.
+- `work` is what the worker keeps about one batch, and `open_orders` has the unreported orders.
+- `running_batch` is the interface to a batch on any executor. `thread_batch` and `single_attempt` implement it.
 - `batch_run` goes through the orders of a batch, and `batch_calls` times each call.
 - `call_runner` turns an order into a call. `call_tables` reads the run's calls, `call_arguments` replaces handles by
-  results, and `lazy_arguments` copies only the rows that a call looks up in a long table. `combining` executes the orders
-  that have no function of the user's.
+  results. `combining` executes the orders that have no function of the user's.
 - `attempt` makes the call.
 
 From its outcome to the masters:
@@ -19,9 +17,9 @@ From its outcome to the masters:
 For particular features:
 
 - `joint_results` divides the outcome of a call with `batch_size=` among its tasks.
-- `shared_slots` implements `concurrency=`. `async_objects` finds the calls that need the common event loop.
+- `caching` is the interface to the cache, and `cached_results` reads the results that are in one.
+- `async_objects` finds the calls that need the common event loop.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.
-- `overdue` describes the attempts that still run although they were abandoned.
 - `shared_arguments` finds the slow copies of arguments that the user could avoid.
 - `shared_inputs` finds the random generators in a result that several calls receive.
 - `missing_set_up` warns of calls that have fallen back to threads, and lack what the initializer has set up.

@@ -27,7 +27,6 @@ from agentflow.core.nodes.order_range import calls_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.errors import ObjectLost
-from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.joint_calls import JointCall
@@ -36,7 +35,7 @@ from agentflow.execution.submission.table_futures import checked_futures, with_v
 from agentflow.execution.task_context.call_streams import DrawShare, with_streams
 from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
-from agentflow.execution.worker.cached_results import Loader, is_evicted
+from agentflow.execution.worker.cached_results import Loader, is_cached, is_evicted
 from agentflow.execution.worker.shared_inputs import shares_in_input
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
@@ -325,7 +324,7 @@ class _Inputs:
             key = ("value", attempt)
             try:
                 kept = self._read(key)
-                if type(kept.value) is CachedValue:
+                if is_cached(kept.value):
                     kept = self.loader.load(kept.value, attempt)
             except ObjectLost:
                 raise inputs_lost(self.objects, self.order, task, self.given or ()) from None

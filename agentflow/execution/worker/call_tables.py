@@ -6,6 +6,7 @@ needs the table several times, and in a shared store each read costs at least a 
 
 from __future__ import annotations
 
+import functools
 import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
@@ -13,6 +14,7 @@ from typing import Final, NamedTuple
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.cached_results import Loader
+from agentflow.execution.worker.caching import WorkerCache, load_cache
 from agentflow.ids import AttemptId, RunId
 from agentflow.objects.base import ObjectStore
 from agentflow.serialization.sent_classes import reading_calls
@@ -67,6 +69,11 @@ class CallTables:
         self._latest = _ReadTable()
         self.has_seen_cache = False
         self.loader = Loader()
+
+    @functools.cached_property
+    def cache(self) -> WorkerCache:
+        """The cache, for a table that `uses_cache`."""
+        return load_cache(self._objects)
 
     def get(self, order: Order) -> CallTable:
         """Return the table of the workflow that an order's task belongs to."""

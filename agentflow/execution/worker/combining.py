@@ -18,8 +18,8 @@ from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling.map_items import is_stored, items_of
 from agentflow.errors import ObjectLost
-from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.worker.cached_results import is_cached
 from agentflow.execution.worker.call_arguments import InputsLost, MakeMissing, inputs_lost
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.execution.worker.completions import Unstored
@@ -113,6 +113,6 @@ class Combiner:
     def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:
         try:
             kept = self._objects.kept(("value", attempt))
-            return self._tables.loader.load(kept.value, attempt) if type(kept.value) is CachedValue else kept
+            return self._tables.loader.load(kept.value, attempt) if is_cached(kept.value) else kept
         except ObjectLost:
             raise inputs_lost(self._objects, order, task) from None

@@ -42,17 +42,12 @@ from agentflow.errors import (
     Unpicklable,
 )
 from agentflow.errors.text_secrets import shorten
-from agentflow.execution.cache.observing.observation import PATCHES, Findings
-from agentflow.execution.cache.pending import PendingEntries
-from agentflow.execution.cache.run_facts import hints_of_returned, keep_findings
-from agentflow.execution.cache.serving import Serving
-from agentflow.execution.cache.values import CachedValue
-from agentflow.execution.file_facts.facts import describe_change
 from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.submission.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.submission.joint_calls import is_of_whole_call
 from agentflow.execution.submission.table_futures import mark_futures
-from agentflow.execution.worker.caching import Observed
+from agentflow.execution.worker.cached_results import CachedResult
+from agentflow.execution.worker.caching import Findings, Observed, PendingWrites
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.execution.worker.failures import LatestFailure, error_bytes, report_of, without_frames
@@ -77,7 +72,7 @@ EXPAND = TaskKind.EXPAND
 COMPLETED = Settlement.COMPLETED
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
-_STORED_AS_IT_IS: Final = NEVER_COPIED | {StoredValue, TemporaryValue, CachedValue, *ON_ENGINE}
+_STORED_AS_IT_IS: Final = NEVER_COPIED | {StoredValue, TemporaryValue, *ON_ENGINE}
 """The types of results that are not wrapped in a `Result` to be copied: they are immutable, or copies already."""
 
 _MAX_SMALL_BYTES_IN_MEMORY: Final = 128 * small_results.MAX_BYTES
@@ -135,7 +130,7 @@ class Completer:
         self._latest_failure = LatestFailure()
 
     def complete(
-        self, order: Order, outcome: CallOutcome, *, keep: bool = True, pending: PendingEntries | None = None
+        self, order: Order, outcome: CallOutcome, *, keep: bool = True, pending: PendingWrites | None = None
     ) -> Completion:
         """Store an attempt's result or exception, and return its completion. The value is removed from `outcome`.
 
@@ -151,7 +146,7 @@ class Completer:
             return self._completion(order, failed, keep_error, pending)
 
     def _completion(
-        self, order: Order, outcome: CallOutcome, keep: bool, pending: PendingEntries | None
+        self, order: Order, outcome: CallOutcome, keep: bool, pending: PendingWrites | None
     ) -> Completion:
         """Choose the settlement by the kind of error. The first cases are no failures of the task."""
         error = outcome.error
@@ -219,7 +214,7 @@ class Completer:
         except (ObjectLost, Unpicklable, StoreUnavailable):  # then no result of the batch is stored either
             return
         if table.cache is not None:
-            Serving(self._objects, rows_in([order]), table).note_lost_write(0)
+            self._tables.cache.note_lost_write(order, table)
 
     def _store_error(self, order: Order, error: BaseException) -> int:
         """Store an exception for each row of a call, and return the bytes that one row takes."""
@@ -297,7 +292,7 @@ class Completer:
         return {task: made[task] for task, value in held.items() if value is not None and value.is_lost}
 
     def _store(
-        self, order: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingEntries | None
+        self, order: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingWrites | None
     ) -> Completion:
         """Store an attempt's return value. If that is a workflow, compile it and store its calls."""
         value = outcome.value
@@ -310,32 +305,34 @@ class Completer:
             value, findings = value
             kind = type(value)
         items = _NOT_EXPANDED
+        is_cached = issubclass(kind, CachedResult)
+        is_stored_as_it_is = is_cached or kind in _STORED_AS_IT_IS
         if keep and findings:
-            keep_findings(self._objects, order.attempt, findings)
+            self._tables.cache.keep_findings(order.attempt, findings)
         if order.kind is EXPAND and kind in ON_ENGINE:
             items = value.length
         elif order.kind is EXPAND:
-            items = len(value.receipt.items if kind is CachedValue else value.value)
+            items = len(value.receipt.items if is_cached else value.value)
         # The first test only saves the time of `isinstance` for the commonest results.
-        is_workflow = kind not in _STORED_AS_IT_IS and isinstance(value, Workflow)
+        is_workflow = not is_stored_as_it_is and isinstance(value, Workflow)
         if kind is Unstored:
             size = value.size
         elif is_workflow and order.kind in CALLS:
             grown, table = self._compile_returned(order, value)
             size = self._objects.put(("payload", growth_of(order.attempt)), table) if keep else 0
         elif keep:
-            serving = None
+            withdraw = None
             if self._tables.has_seen_cache:
-                serving = self._record_in_cache(order, value, outcome, findings, pending)
-            if kind not in _STORED_AS_IT_IS:
+                withdraw = self._record_in_cache(order, value, outcome, findings, pending)
+            if not is_stored_as_it_is:
                 value = Result(value, functools.partial(self._count_readers, order))
             try:
-                size = self._put_value(order, value)
+                size = value.put(self._objects, order.attempt) if is_cached else self._put_value(order, value)
             except Exception:
-                if serving is not None and pending is not None:
-                    serving.withdraw(pending)  # the task fails, so its result must not be cached
+                if withdraw is not None:
+                    withdraw()  # the task fails, so its result must not be cached
                 raise
-        elif pending is not None and order.kind in CALLS:
+        elif pending is not None and pending.takes_late_results and order.kind in CALLS:
             self._record_late(order, value, outcome, findings, pending)
         return Completion(
             order.attempt,
@@ -350,11 +347,11 @@ class Completer:
             is_unstored=kind is Unstored,
             peak_bytes=outcome.peak_bytes,
             warnings=outcome.warnings,
-            is_cached=kind is CachedValue,
+            is_cached=is_cached,
         )
 
     def _store_rows(
-        self, carrier: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingEntries | None
+        self, carrier: Order, outcome: CallOutcome, stdout: str, keep: bool, pending: PendingWrites | None
     ) -> Completion:
         """Store each result of a joint call as that of its own task."""
         values, findings = outcome.value if type(outcome.value) is Observed else (outcome.value, None)
@@ -362,7 +359,9 @@ class Completer:
         if type(values) is TemporaryValue:  # a process has written the list to a file
             with reading_inputs(self._tables.get(carrier).classes):
                 values = values.read()
-        outcomes = outcomes_of_rows(outcome, values, findings)
+        if findings is not None:
+            values = list(map(Observed, values, self._tables.cache.findings_of_rows(findings, values)))
+        outcomes = outcomes_of_rows(outcome, values)
         del values  # the store copies a result that has any other reference
         of_rows = self._store_rows_together(carrier, outcomes, pending) if keep else None
         if of_rows is None:
@@ -383,7 +382,7 @@ class Completer:
         )
 
     def _store_rows_together(
-        self, carrier: Order, outcomes: list[CallOutcome], pending: PendingEntries | None
+        self, carrier: Order, outcomes: list[CallOutcome], pending: PendingWrites | None
     ) -> list[Ended] | None:
         """Do `store_small` for the rows of a joint call if possible, and return their completions."""
         if not self.groups_small():
@@ -407,20 +406,13 @@ class Completer:
         table.is_copy = parent.is_copy
         if parent.with_futures is not None:
             mark_futures(table)
-        if parent.hints:
-            table.hints = hints_of_returned(flow, parent.hints_at(order.call), has_cache=bool(parent.cache))
-        if parent.cache is not None:
-            # The survey must meet the readers with their hooks, as the calls will.
-            with PATCHES.held(lingers=True):
-                table.cache = parent.cache.maker().of_flow(flow, parent.settings)
-            table.cache.run = parent.cache.run
+        if parent.uses_cache:
+            self._tables.cache.extend(order, parent, flow, table)
         self._place(grown, table, parent.placements)
         return grown, table
 
     def _put_value(self, order: Order, value: Any) -> int:
         """Put a result into the store, and return its size."""
-        if type(value) is CachedValue:
-            return value.put(self._objects, order.attempt)
         size = self._objects.put(("value", order.attempt), value)
         if self._max_result_bytes is not None and size > self._max_result_bytes:
             self._objects.delete(("value", order.attempt))
@@ -433,16 +425,15 @@ class Completer:
         value: Any,
         outcome: CallOutcome,
         findings: Findings | None,
-        pending: PendingEntries | None,
-    ) -> Serving | None:
-        """Store a result in its run's cache, if there is one, and leave its receipt in the object store."""
+        pending: PendingWrites | None,
+    ) -> Callable[[], None] | None:
+        """Store a result in its run's cache, if there is one. Return a function that takes it back."""
         table = self._tables.get(order)
         if table.cache is None:
             return None
         assert pending is not None, "only a simulation has none, and no cache either"
-        serving = Serving(self._objects, [order], table)
-        serving.record_all([value], [outcome.finished - outcome.started], [findings], pending)
-        return serving
+        secs = outcome.finished - outcome.started
+        return self._tables.cache.record([order], table, [value], [secs], [findings], pending)
 
     def _record_late(
         self,
@@ -450,19 +441,12 @@ class Completer:
         value: Any,
         outcome: CallOutcome,
         findings: Findings | None,
-        pending: PendingEntries,
+        pending: PendingWrites,
     ) -> None:
-        """Store the result of an abandoned attempt in its run's cache, if there is one."""
-        start = pending.start
-        if start is None:
-            return
+        """Store the result of an abandoned attempt in its run's cache."""
         if self._max_result_bytes is not None and size_bytes(plain_value(value)) > self._max_result_bytes:
             return  # its task would have failed
-        # A program that cancels a call may also create a file that tells it to stop, and remove that before the next run.
-        if findings is not None and describe_change(findings.facts):
-            return
-        serving = Serving(self._objects, [order], start.table)
-        serving.record_late(value, outcome.finished - outcome.started, findings, start, pending)
+        self._tables.cache.record_late(order, value, outcome.finished - outcome.started, findings, pending)
 
     def _count_readers(self, order: Order) -> int:
         """Count the tasks that receive an order's result as an argument.
@@ -479,7 +463,7 @@ class Completer:
         return self._objects.groups_small and all_fit_limit
 
     def store_small(
-        self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingEntries | None
+        self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingWrites | None
     ) -> Sequence[int] | None:
         """Store small results of a batch, also in their run's cache, and return their sizes in the store.
 
@@ -487,7 +471,7 @@ class Completer:
         """
         with_findings = compress(zip(small.attempts, small.findings, strict=True), small.findings)
         for attempt, findings in with_findings:
-            keep_findings(self._objects, attempt, findings)
+            self._tables.cache.keep_findings(attempt, findings)
         stored_sizes = self._objects.put_small(small.attempts, small.snapshots, small.sizes)
         if stored_sizes is None:
             return None
@@ -495,9 +479,11 @@ class Completer:
             table = self._tables.get(orders[0])
             if table.cache is not None:
                 assert pending is not None, "only a simulation has none, and no cache either"
-                serving = Serving(self._objects, part_of(orders, small.attempts), table)
+                stored = part_of(orders, small.attempts)
                 durations = map(sub, small.finished, small.started)
-                serving.record_all(values_of(small.snapshots), durations, small.findings, pending)
+                self._tables.cache.record(
+                    stored, table, values_of(small.snapshots), durations, small.findings, pending
+                )
         return stored_sizes
 
 

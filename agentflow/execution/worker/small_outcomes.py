@@ -12,8 +12,7 @@ from typing import Any, NamedTuple
 
 from agentflow.core.control.commands import CompletedRange, Completion, Ended, Settlement
 from agentflow.core.control.ranges import MIN_RANGE
-from agentflow.execution.cache.observing.observation import Findings
-from agentflow.execution.worker.caching import Observed
+from agentflow.execution.worker.caching import Findings, Observed
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId
 from agentflow.objects.small_pickles import values_of

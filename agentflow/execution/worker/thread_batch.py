@@ -11,8 +11,6 @@ from collections.abc import Callable, Sequence
 
 from agentflow.core.control.commands import Completion, Ended
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.cache.serving import Serving
-from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.placement.locations import Location
 from agentflow.execution.telemetry.core_waits import CoreWaitClock
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
@@ -91,8 +89,8 @@ class ThreadBatch:
         context = work.local_context(self._services.receive)
         with batch_calls(calls, work.orders, context, cpu_clock=THREAD_TIME) as perform:
             if table is not None and table.cache is not None:  # a pickled table has no watches
-                watches = Serving(calls.objects, work.orders, table).watches()
-                perform = functools.partial(self._perform_and_check, perform, watches)
+                check = calls.cache.code_check(work.orders, table)
+                perform = functools.partial(self._perform_and_check, perform, check)
             self._batch.report_progress()
             self._core_waits.start()
             ends = self._batch.run(perform, self._services.alarms)
@@ -102,15 +100,14 @@ class ThreadBatch:
     def _perform_and_check(
         self,
         perform: Callable[..., CallOutcome],
-        watches: list[list[CodeWatch]],
+        check: Callable[[int, float], None],
         index: int,
         given: HeldInputs | None,
     ) -> CallOutcome:
         """Make a call of a run with a cache, and check that the code and variables behind its key have not changed."""
         outcome = perform(index, given)
         self.work.pending.note_ended()
-        for watch in watches[index]:
-            watch.check_between_calls(outcome.finished - outcome.started)
+        check(index, outcome.finished - outcome.started)
         return outcome
 
 

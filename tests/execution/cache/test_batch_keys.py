@@ -110,7 +110,7 @@ def test_a_small_array_has_the_digest_and_the_pickle_that_any_result_would_get(m
 
     found = stored()
     assert any(map(value_parts.is_small_array, results))
-    for module in ("fingerprints.calls", "values"):
+    for module in ("fingerprints.calls", "cache.values"):
         monkeypatch.setattr(f"agentflow.execution.{module}.is_small_array", lambda _: False)
     assert found == stored()
 

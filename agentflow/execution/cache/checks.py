@@ -1,0 +1,161 @@
+"""What is checked in the process that makes the calls of a batch, so that their results may be cached or reused."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+import msgspec
+
+from agentflow.core.control.commands import CALLS
+from agentflow.core.nodes.messages import Order
+from agentflow.core.nodes.order_range import columns_of
+from agentflow.core.task_ids import ParsedId
+from agentflow.execution.cache.ambient import Ambient, begin_call, end_call
+from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.memos import detached
+from agentflow.execution.cache.observing.observation import BatchObserver, Findings, Observation
+from agentflow.execution.cache.observing.row_facts import with_facts_of_rows
+from agentflow.execution.cache.run_facts import RunHints
+from agentflow.execution.cache.serving import NO_KEY, task_at
+from agentflow.execution.fingerprints.argument_strings import unhashed_document
+from agentflow.execution.global_state.calls import RunningCall
+from agentflow.execution.global_state.rc_params import rc_params_mismatch
+from agentflow.execution.submission.compile import CallTable
+from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.execution.task_context.copied_variables import is_sent_by_value
+from agentflow.execution.task_context.copy_writes import CopyWatch
+from agentflow.execution.worker.caching import Observed
+from agentflow.ids import AttemptId
+
+# ruff: noqa: D102
+
+
+class CallChecks(NamedTuple):
+    """What a call reads from the process that runs it, and the hints for its observation."""
+
+    ambient: list[Ambient]
+    hints: Sequence[Hints]
+    is_cached: bool = True
+
+
+def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, CallChecks]:
+    """Return the checks of those attempts whose results may be stored in a cache, or reused."""
+    if not (table.cache or table.hints):
+        return {}
+    if rows := orders[0].rows:
+        return _joint_checks(rows, table)
+    found = {}
+    shared: dict[int, CallChecks] = {}  # so that a batch sends those of a map to its process once
+    for attempt, kind, at in zip(*columns_of(orders, "attempt", "kind", "call"), strict=True):
+        if kind not in CALLS:
+            continue
+        if table.cache and (call := table.cache.calls.get(task_at(table, kind, at), NO_KEY)).digest:
+            if (key := id(call.reaches)) not in shared:
+                shared[key] = CallChecks(call.ambient, [reach.hints for reach in call.reaches])
+            found[attempt] = shared[key]
+        elif table.hints and (hints := hints_at(table, at)):
+            if (key := id(hints)) not in shared:
+                shared[key] = CallChecks([], hints, is_cached=False)
+            found[attempt] = shared[key]
+    return found
+
+
+def _joint_checks(rows: Sequence[Order], table: CallTable) -> dict[AttemptId, CallChecks]:
+    """Return the checks of the attempt that carries these rows, which have to cover the code in all their items."""
+    distinct = list({id(checks): checks for checks in checks_of(rows, table).values()}.values())
+    if len(distinct) > 1:
+        ambient = [each for checks in distinct for each in checks.ambient]
+        hints = [each for checks in distinct for each in checks.hints]
+        distinct = [CallChecks(ambient, hints, is_cached=any(checks.is_cached for checks in distinct))]
+    return {rows[0].attempt: distinct[0]} if distinct else {}
+
+
+def hints_at(table: CallTable, at: int) -> tuple[Hints, ...]:
+    """Return the hints of the call at a position, in a table that has `hints`."""
+    hints: RunHints = table.hints
+    if not hints.others:
+        return hints.usual
+    return hints.of(ParsedId(table.name_at(at)).without_expander)
+
+
+class BatchChecks(NamedTuple):
+    """Implements `worker.caching.Checks`."""
+
+    by_attempt: Mapping[AttemptId, CallChecks]
+
+    def for_copies(self) -> BatchChecks:
+        def adapted(hints: Hints) -> Hints:
+            memos = [
+                detached(memo) if is_sent_by_value(memo.helper) else memo for memo in hints.reading_memos
+            ]
+            return msgspec.structs.replace(hints, reading_memos=tuple(memos))
+
+        distinct = {id(old): old for old in self.by_attempt.values()}
+        made = {key: old._replace(hints=list(map(adapted, old.hints))) for key, old in distinct.items()}
+        return BatchChecks({attempt: made[id(old)] for attempt, old in self.by_attempt.items()})
+
+    def observer(self, settings: CallerSettings, batch: contextlib.ExitStack | None) -> Checker:
+        shared = None if batch is None else batch.enter_context(contextlib.closing(BatchObserver()))
+        return Checker(self.by_attempt, settings, shared)
+
+
+class Checker:
+    """Implements `worker.caching.Observer`. The batch's thread owns it."""
+
+    def __init__(
+        self, checks: Mapping[AttemptId, CallChecks], settings: CallerSettings, shared: BatchObserver | None
+    ) -> None:
+        self._checks = checks
+        self._settings = settings
+        self._shared = shared
+
+    def prepare(self, attempt: AttemptId, call: functools.partial[Any]) -> None:
+        checks = self._checks.get(attempt)
+        if checks and checks.ambient:
+            begin_call(checks.ambient, call)
+
+    def begin(self, attempt: AttemptId, call: functools.partial[Any]) -> Observation | None:
+        checks = self._checks.get(attempt)
+        return None if checks is None else Observation(call, checks.hints, checks.is_cached, self._shared)
+
+    def with_findings(
+        self,
+        value: Any,
+        findings: Findings,
+        observation: Observation,
+        running: RunningCall,
+        copies: CopyWatch | None,
+    ) -> Any:
+        order = running.order
+        checks = self._checks[order.attempt]
+        if not checks.is_cached:
+            return Observed(value, findings) if findings.facts or findings.uncacheable_reason else value
+        if observation.program:  # Ctrl-C reaches the whole process group
+            running.may_see_cancellation = True
+        reason = self._uncacheable_reason(findings, checks, running, order)
+        if reason:
+            findings = msgspec.structs.replace(findings, uncacheable_reason=reason)
+        if copies:
+            findings = msgspec.structs.replace(
+                findings, had_copies=True, has_lost_write=copies.has_found_write
+            )
+        if findings.facts and order.rows:
+            findings = with_facts_of_rows(findings, running.call, checks.hints, observation.files.rereads)
+        return Observed(value, findings)
+
+    def _uncacheable_reason(
+        self, findings: Findings, checks: CallChecks, running: RunningCall, order: Order
+    ) -> str:
+        """Return the first reason not to cache a result that the call's observation cannot see, or ""."""
+        mismatch = end_call(checks.ambient, running.call) if checks.ambient else ""
+        if running.may_see_cancellation and not running.is_wanted:
+            return "it may have been cut short by its cancellation"
+        reason = running.find_interference()
+        if not reason and findings.has_chart and self._settings.is_local:
+            reason = rc_params_mismatch(self._settings.rc_params)
+        if not reason and order.inputs:
+            reason = unhashed_document(running.call)
+        return reason or mismatch
