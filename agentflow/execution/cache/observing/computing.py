@@ -30,6 +30,7 @@ _PACKAGES: Final = frozenset(
 _OWN_MODULES: Final = (
     "agentflow.cluster.submitting.",
     "agentflow.errors.",
+    "agentflow.execution.reach.wrappers.",
     "agentflow.execution.submission.",
     "agentflow.execution.task_context.once_per_process.",
 )
