@@ -30,7 +30,7 @@ from figures_page import write_rows
 
 import agentflow as af
 
-COLUMNS = ("threads", "processes", "own cell", "`cache=False`", "with a cache")
+COLUMNS = ("threads", "processes", "own cell", "after `reuse=`", "with a cache")
 HEADER = f"| Code | {' | '.join(COLUMNS)} |"
 
 CALLS = range(3)
@@ -74,7 +74,8 @@ def maps_on_threads(**options: Any) -> Iterator[tuple[str, Map]]:
     with af.Cluster() as cluster:
         yield "threads", map_on(cluster, **options)
     with af.Cluster() as cluster:
-        yield "`cache=False`", map_on(cluster, cache=False, **options)
+        cluster.submit(int, reuse=cluster.submit(int).wait()).wait()
+        yield "after `reuse=`", map_on(cluster, **options)
     with tempfile.TemporaryDirectory() as cache, af.Cluster(cache=cache) as cluster:
         yield "with a cache", map_on(cluster, **options)
 
@@ -167,7 +168,7 @@ def cells_of(ratios: Ratios) -> list[str]:
 
 
 def print_row(name: str, cells: Sequence[str]) -> None:
-    print(f"{name:18}", *(f"{cell.strip('`'):>13}" for cell in cells), flush=True)
+    print(f"{name:18}", *(f"{cell.replace('`', ''):>13}" for cell in cells), flush=True)
 
 
 def main() -> None:

@@ -35,7 +35,6 @@ from agentflow.core.task_ids import ParsedId
 from agentflow.errors import AgentflowError, Closed, ObjectLost, Refused, TimedOut
 from agentflow.errors.suspect_results import SuspectResults, warn_of_results
 from agentflow.errors.text_secrets import mask_secrets
-from agentflow.execution.cache.serving import Serving
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.submission.marks import has_other_code
 from agentflow.execution.task_context.current_task import CurrentTask, enter
@@ -286,6 +285,8 @@ class _Restoration:
         table = self._calls.table(order)
         if required or table.cache is None:
             return False
+        from agentflow.execution.cache.serving import Serving
+
         if (hit := Serving(objects, [order], table).find_result_of(attempt)) is not None:
             self._store(attempt, hit)
             # The keys of other runs' tasks need the receipt.

@@ -13,15 +13,11 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Any
 
-import msgspec
-
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.stale_tasks import callables_in, find_edits, read_attempts
 from agentflow.core.control.commands import RetryRun
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
-from agentflow.execution.cache.keys import CallKey, RunKeys
-from agentflow.execution.cache.reasons import REDEFINED
 from agentflow.execution.reach.definitions import (
     definitions_in,
     edited_names,
@@ -112,7 +108,7 @@ def _revised_tables(
     if isinstance(old.about, bytes) and run.marks is not None:
         table.about = unpack_flow(old.about, old.call_of, None)[0], run.marks
     # An attempt that is still running the old code would store its result under a new key.
-    table.cache = _keys(old, flow if run.done else None)
+    table.cache = old.cache and old.cache.revised(flow if run.done else None, old.settings)
     tables: dict[Key, CallTable] = {payload: table}
 
     namespaces = {fn.__module__: fn.__globals__ for fn in functions_in(code)}
@@ -121,7 +117,7 @@ def _revised_tables(
         old = objects.get(key)
         inner: dict[TaskId, Call | None] = dict(zip(old.position, old.calls, strict=True))
         tables[key] = old.with_calls({task: by_name.call(call, call) for task, call in inner.items() if call})
-        tables[key].cache = _keys(old, None)
+        tables[key].cache = old.cache and old.cache.revised(None, old.settings)
     return tables, flow
 
 
@@ -132,21 +128,6 @@ def _store(run: RunProgress, tables: dict[Key, CallTable], flow: Workflow) -> No
         table.settings = table.settings._replace(cleared=run.cleared)
         run.backend.prepare_calls(table)
         run.backend.calls.objects.put(key, StoredValue(table))
-
-
-def _keys(old: CallTable, flow: Workflow | None) -> RunKeys | None:
-    """Return the keys of the revised workflow. Without one, no further result is cached.
-
-    That is so for an unfinished run, and for a workflow that a task returned. The next submission stores their results.
-    """
-    keys: RunKeys | None = old.cache
-    if keys is None:
-        return None
-    if flow is None:
-        unknown = CallKey(uncacheable_reason=REDEFINED)
-        return msgspec.structs.replace(keys, calls=dict.fromkeys(keys.calls, unknown))
-    new = keys.maker().of_flow(flow, old.settings)
-    return msgspec.structs.replace(keys, calls=new.calls, classes=keys.classes | new.classes)
 
 
 class _Replacer:

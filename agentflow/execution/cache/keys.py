@@ -33,7 +33,7 @@ from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.ambient import Ambient
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.observing.hints import names_in
-from agentflow.execution.cache.reasons import OPTED_OUT
+from agentflow.execution.cache.reasons import OPTED_OUT, REDEFINED
 from agentflow.execution.cache.survey import CodeWatch, KeySurvey, Reach, Survey, parts_of
 from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
@@ -188,6 +188,17 @@ class RunKeys(msgspec.Struct, dict=True):
     def maker(self) -> KeyMaker:
         """Return a maker of further keys for the same cache."""
         return KeyMaker(self.path, self.max_bytes, self.max_age)
+
+    def revised(self, flow: Workflow | None, settings: CallerSettings) -> RunKeys:
+        """Return the keys for a retry with redefined functions. Without their workflow, no further result is cached.
+
+        That is so for an unfinished run, and for a workflow that a task returned. The next submission stores their results.
+        """
+        if flow is None:
+            unknown = CallKey(uncacheable_reason=REDEFINED)
+            return msgspec.structs.replace(self, calls=dict.fromkeys(self.calls, unknown))
+        new = self.maker().of_flow(flow, settings)
+        return msgspec.structs.replace(self, calls=new.calls, classes=self.classes | new.classes)
 
     @property
     def chart_version(self) -> str:

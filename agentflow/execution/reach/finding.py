@@ -205,9 +205,9 @@ class CodeSearch:
         return new
 
     def follow_memos(self) -> None:
-        """Have the program's `cache_clear()` of the modules' memoized functions reach other processes from now on."""
+        """Have the program's `cache_clear()` of the memoized functions reach other processes from now on."""
         for each in self.code:
-            if type(each) is MEMOIZED and is_imported(str(each.__module__)):
+            if type(each) is MEMOIZED:
                 follow_memo(each)
 
     def attributes_set_up(self) -> frozenset[str]:

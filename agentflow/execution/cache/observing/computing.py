@@ -12,6 +12,7 @@ from typing import Final
 
 from agentflow.execution.fingerprints.cache_key import ignored_by
 from agentflow.execution.fingerprints.code_hash import CodeHash
+from agentflow.execution.fingerprints.package_versions import version_of
 from agentflow.execution.fingerprints.value_hash import ValueHash
 
 _PACKAGES: Final = frozenset(
@@ -22,19 +23,22 @@ _PACKAGES: Final = frozenset(
         *("base64", "binascii", "hashlib", "json", "secrets", "struct", "uuid", "zlib"),
         *("difflib", "html", "pprint", "re", "reprlib", "string", "textwrap", "unicodedata"),
         *("calendar", "datetime", "time", "zoneinfo"),
-        *("logging", "threading", "warnings"),  # a log is neither an input nor an output
+        *("copyreg", "threading", "warnings"),
+        *("inspect", "logging"),  # their files are neither inputs nor outputs, also in an observed call
     }
 )
 """The standard packages that cannot open a file, also with a leading underscore. Some can read one that they are given."""
 
-_OWN_MODULES: Final = (
-    "agentflow.cluster.submitting.",
-    "agentflow.errors.",
-    "agentflow.execution.reach.wrappers.",
-    "agentflow.execution.submission.",
-    "agentflow.execution.task_context.once_per_process.",
+_OWN_MODULES: Final = frozenset(
+    version_of(f"agentflow.{module}").strip()  # a module that has moved is hashed under its earlier name
+    for module in (
+        "cluster.submitting.submit",
+        "execution.submission.batches",
+        "execution.submission.joint_calls",
+        "execution.task_context.once_per_process",
+    )
 )
-"""The modules of our exceptions, and of the wrappers that only call the user's functions."""
+"""The modules of our wrappers, which only call the user's functions."""
 
 _OTHER_BUILT_INS: Final = frozenset(
     {"", "__import__", "breakpoint", "compile", "eval", "exec", "globals", "input", "open"}
@@ -54,7 +58,9 @@ def _is_known(installed: bytes) -> bool:
     module, name = parts_of_installed(installed)
     if module == "builtins":
         return name not in _OTHER_BUILT_INS
-    return module.partition(".")[0].removeprefix("_") in _PACKAGES or f"{module}.".startswith(_OWN_MODULES)
+    if module in _OWN_MODULES:
+        return True
+    return module.partition(".")[0].removeprefix("_") in _PACKAGES
 
 
 @functools.lru_cache(4096)
