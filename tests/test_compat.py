@@ -44,6 +44,15 @@ def test_the_stored_names_of_release_0_5_are_the_same_in_pickles_and_in_the_keys
             assert installed_name(pickle.loads(f"c{module}\n{name}\n.".encode())) == f"{module} :{name}"
 
 
+def test_the_names_that_release_0_9_stored_with_runs_and_results_are_found_and_keep_their_keys():
+    """A line has the module in pickles, the module in keys, and the names."""
+    lines = (Path(__file__).parent / "testdata" / "stored_names_0_9.txt").read_text().splitlines()
+    assert lines
+    for module, in_keys, *names in map(str.split, lines):
+        for name in names:
+            assert installed_name(pickle.loads(f"c{module}\n{name}\n.".encode())) == f"{in_keys} :{name}"
+
+
 def test_a_name_that_never_existed_is_not_found():
     with pytest.raises(ModuleNotFoundError, match="nothing"):
         importlib.import_module("agentflow.cluster.work.nothing")

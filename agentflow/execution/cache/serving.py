@@ -124,7 +124,7 @@ class Serving:
             orders, "attempt", "id", "kind", "missing", "call"
         )
         self._tasks = list(map(functools.partial(task_at, table), self._kinds, positions))
-        self._calls = [self._keys.calls.get(task, NO_KEY) for task in self._tasks]
+        self._calls: list[CallKey] = [self._keys.calls.get(task, NO_KEY) for task in self._tasks]
         self._surveyor: Surveyor | None = None
         self._workflow = sendable(table.cache.workflow)
         self._ended = time.monotonic()
