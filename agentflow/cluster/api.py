@@ -187,7 +187,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         reuse : Run, optional
             An earlier run whose results are reused for tasks with the same code, arguments and inputs. The comparison
             includes what the code refers to: helpers, globals, closures, classes and your own modules, and installed
-            packages by version. In doubt a task is recomputed, and a warning says why.
+            packages by version. In doubt a task is recomputed, and a warning says why. Without `cache=`, a cluster records
+            its tasks' files only from its first `reuse=` on, so that one recomputes the tasks that may use any.
 
         Returns
         -------

@@ -106,7 +106,8 @@ def is_deserved(warning, source):
         case "ChangedCopy":
             return "BUFFERS.setdefault" in source and " writes to `BUFFERS`, but" in str(warning.message)
         case "ComputedAgain":
-            return "which connection() reads" in str(warning.message)
+            causes = ("which connection() reads", "has no record of them", "when its files were not observed")
+            return any(cause in str(warning.message) for cause in causes)
         case "LeftRunning":
             return any(
                 cause in source for cause in ("wait_for", "/gate-", ".cancel()", ".kill(", ".mark_unhealthy(")

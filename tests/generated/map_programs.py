@@ -211,7 +211,7 @@ def long_map(w, is_batched):
     lines.append(f"{job}.check()")
     if is_repeated:
         lines += [f"{job}.submit_again(reuse={not w.has_cache or w.chance(0.2)})", f"{job}.check()"]
-    yield "\n".join([f"{job}.submit()", *lines])
+    yield "\n".join(["observe(cluster)"] * is_repeated + [f"{job}.submit()", *lines])
 
 
 def choose_options(w):

@@ -35,6 +35,7 @@ __all__ = [
     "drain",
     "get_from_dask",
     "nothing_called",
+    "observe",
     "outcome",
     "put_on_dask",
     "refused",
@@ -168,6 +169,12 @@ def nothing_called(function):
     require(
         trial.is_oracle or not calls, "repeated call", f"{function.__name__} was called for known results"
     )
+
+
+def observe(cluster):
+    """Have a cluster record the files of its calls, as it does from its first `reuse=` on."""
+    if not trial.is_oracle:
+        cluster._runs.start_caching()
 
 
 def settle(cluster):

@@ -427,7 +427,7 @@ def known_results(w):
     f, run = (yield from w.function(is_plain=True, without=["reads what the initializer set"])), w.name("run")
     call = f"cluster.map({f.name}, [{w.value('i')} for i in range(4)]"
     yield (
-        f"{run} = {call}).wait()\n"
+        f"observe(cluster)\n{run} = {call}).wait()\n"
         f"with nothing_called({f.name}):\n"
         f"    show({listed(call, w.maybe(f'reuse={run}', 0.3 if w.has_cache else 1))}).result)"
     )

@@ -6,6 +6,7 @@ from xml.dom import minidom
 
 import pandas as pd
 import pytest
+from cached import observing
 from polling import SOON
 
 import agentflow as af
@@ -166,6 +167,7 @@ def price_beside(title):
 
 @pytest.mark.filterwarnings("error")
 def test_the_results_for_a_string_outlast_a_change_elsewhere_in_its_page(cluster, tmp_path):
+    observing(cluster)
     earlier = cluster.map(len, titles(10, offers=400)).wait(SOON)
     assert cluster.map(len, titles(1, offers=400), reuse=earlier).wait(SOON).frames.attempts().empty
     with af.Cluster(masters=1, workers=1, cache=tmp_path) as cached:

@@ -383,7 +383,8 @@ class RunManager:
             return None
         kept = {task: made for task, made in run.values_made().items() if not self.is_freed(run.id, made)}
         tables = self._read_current(run.id, lambda: tables_of(self.backend.plane().runs.get(run.id)), timeout)
-        return EarlierRun(progress, kept, tables)
+        was_unreferenced = self.retention is not None and self.retention.has_freed(run.id)
+        return EarlierRun(progress, kept, tables, was_unreferenced)
 
     # --- Submitting: compiling ------------------------------------------------------------------------------
 

@@ -77,11 +77,14 @@ class RunTables(NamedTuple):
 
 
 class EarlierRun(NamedTuple):
-    """The run in `reuse=`, the attempts of the values that it still has, and its tables."""
+    """The run in `reuse=`."""
 
     progress: RunProgress
     made: Mapping[TaskId, AttemptId]
+    """The attempts of the values that it still has."""
     tables: RunTables
+    was_unreferenced: bool
+    """Whether its values were ever freed because no variable held it, and their findings with them."""
 
 
 class Reusable(NamedTuple):
@@ -109,7 +112,7 @@ def reusable(
 
     `hits` are the results of `flow` in the cache, if the cluster has one.
     """
-    run, made, tables = earlier_run
+    run, made, tables, was_unreferenced = earlier_run
     objects, payload = run.backend.calls.objects, ("payload", run.key)
     if not made or payload not in objects:
         return Reusable()
@@ -128,6 +131,9 @@ def reusable(
     # No fingerprint covers the globals that an initializer sets in another process.
     is_given_handle = settings.initializer and has_handles() and handle_in(settings.initializer.call)
 
+    # A result that the run itself has freed leaves its findings, unless it came from a cache, whose entry has them.
+    keeps_findings = table.cache is None and not was_unreferenced
+
     def holds(task: TaskId, earlier: TaskId) -> bool:
         """Return whether an earlier result, perhaps that of an item, is still what a task would compute."""
         call, counterpart = flow.calls[task], maps.get(task) or same[task]
@@ -138,7 +144,9 @@ def reusable(
             reason = _LACKED_SET_UP
         if not reason:
             is_observed = was_observed(objects, run.key, table.hints, counterpart)
-            findings = results.findings(earlier, is_observed=is_observed)
+            findings = results.findings(
+                earlier, is_complete=is_observed and (earlier in made or keeps_findings)
+            )
             if findings is None and task in computing:
                 return True
             if findings is not None and not findings.uncacheable_reason:
@@ -243,8 +251,11 @@ class _Results:
         self._run, self._made, self._tables = run, made, tables
         self._objects = run.backend.calls.objects
 
-    def findings(self, task: TaskId, *, is_observed: bool) -> Findings | None:
-        """Return what was observed of the call that made a task's result, or None if there is no record."""
+    def findings(self, task: TaskId, *, is_complete: bool) -> Findings | None:
+        """Return what was observed of the call that made a task's result, or None if there is no record.
+
+        If the record `is_complete`, a call without findings has used no file.
+        """
         attempt = self._run.attempts[self._run.position[task]]
         if attempt < 0:  # it was skipped
             return Findings()
@@ -261,9 +272,8 @@ class _Results:
         if found is not None:
             return found
         receipt = receipt_of(self._objects, attempt)
-        # The findings of a freed value may be gone with it, and those of a cached one are in its entry.
-        is_complete = is_observed and task in self._made and not (receipt and receipt.is_hit)
-        return Findings() if is_complete else None
+        is_in_cache_entry = receipt is not None and receipt.is_hit
+        return Findings() if is_complete and not is_in_cache_entry else None
 
     def of_items(self, task: TaskId, holds: Callable[[TaskId], bool]) -> tuple[dict[bytes, AttemptId], bool]:
         """Return the valid results of a dynamic map by the keys of their items, and whether that is all of them."""

@@ -18,8 +18,7 @@ import re
 import stat
 import time
 from collections.abc import Callable, Iterable
-from types import EllipsisType
-from typing import Final, TypeAlias
+from typing import Final
 
 import msgspec
 
@@ -74,10 +73,6 @@ DATABASE: Final = Aspect.DATABASE
 VARIABLE: Final = Aspect.VARIABLE
 """Aliases for the hot path: looking up an enum member costs more than calling an empty function."""
 
-UNKNOWN: Final = ...
-Status: TypeAlias = os.stat_result | EllipsisType | None
-"""What `os.stat` has returned for a path: None if it has raised, and `UNKNOWN` if nobody has asked."""
-
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
 class Fact(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -107,7 +102,7 @@ NO_FILE: Final = frozenset({ABSENT, FOLDER, OTHER})
 def state_of(aspect: Aspect, path: str) -> bytes:
     """Return the current state of one aspect of a path."""
     if aspect not in _WITHOUT_STAMP:
-        return state_in(aspect, _status_of(path))
+        return _state_in(aspect, _status_of(path))
     try:
         return _WITHOUT_STAMP[aspect](path)
     except OSError:
@@ -132,7 +127,7 @@ def _status_of(path: str) -> os.stat_result | None:
     return status
 
 
-def state_in(aspect: Aspect, status: os.stat_result | None) -> bytes:
+def _state_in(aspect: Aspect, status: os.stat_result | None) -> bytes:
     """Return the `state_of` a path that has this status, or is missing."""
     if status is None:
         return ABSENT
@@ -149,18 +144,13 @@ def state_in(aspect: Aspect, status: os.stat_result | None) -> bytes:
     return b"%d %d %d %d" % (status.st_size, status.st_mtime_ns, changed_ns, status.st_ino)
 
 
-def current_fact(aspect: Aspect, path: str, status: Status = UNKNOWN) -> Fact:
-    """Return a fact that is true now.
-
-    Given a `status` whose stamp can be trusted, return the fact that was true then.
-    """
+def current_fact(aspect: Aspect, path: str) -> Fact:
+    """Return a fact that is true now."""
     name = os.fsencode(path)
     if aspect in _WITHOUT_STAMP:
         return Fact(aspect, name, state_of(aspect, path))
-    if status is not UNKNOWN:
-        return Fact(aspect, name, state_in(aspect, status))
     status = _status_of(path)
-    state = state_in(aspect, status)
+    state = _state_in(aspect, status)
     if status is None or aspect not in DATA_ASPECTS or state in NO_FILE:
         return Fact(aspect, name, state)
     is_contents = aspect is not DATABASE

@@ -10,6 +10,7 @@ import weakref
 import numpy as np
 import pandas as pd
 import pytest
+from cached import observing
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pandas.testing import assert_frame_equal, assert_series_equal
@@ -127,6 +128,7 @@ def test_reuse_computes_only_the_rows_that_changed(sim):
 
 
 def test_reuse_computes_a_row_whose_cell_was_changed_in_place(sim):
+    observing(sim)
     rows = pd.DataFrame({"values": [[1], [2]]})
     run = sim.apply(sum, rows["values"]).wait()
     rows["values"][1].append(5)

@@ -8,6 +8,7 @@ import uuid
 import warnings
 
 import pytest
+from cached import observing
 
 import agentflow as af
 from agentflow.cluster.freeing.freed import FreedResult, restored_id
@@ -120,6 +121,7 @@ def test_a_reader_that_did_not_complete_keeps_its_inputs(sim, keep, error):
 def test_a_retry_or_reuse_that_needs_a_freed_result_runs_its_readers_again_and_says_so(
     sim, fit, keep, caplog
 ):
+    observing(sim)
     run = sim.submit(pipeline(fit), keep=keep).wait()
     tasks = list(run.tasks)
     assert run.retry(tasks="evaluate").result()

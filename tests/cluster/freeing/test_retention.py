@@ -8,6 +8,7 @@ from contextlib import closing
 
 import numpy as np
 import pytest
+from cached import observing
 from polling import SOON, until
 
 import agentflow as af
@@ -160,7 +161,7 @@ def test_a_run_that_nobody_holds_goes_on_to_its_end(small):
 
 
 def test_a_value_stays_as_long_as_a_run_that_took_it_over(small):
-    first = small.submit(numbers, 3)
+    first = observing(small).submit(numbers, 3)
     first.wait(SOON)
     flow = af.Workflow("again")
     flow.add(numbers, 3)

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 import numpy as np
 import pandas as pd
 import pytest
+from cached import observing
 from polling import SOON, until
 
 import agentflow as af
@@ -164,7 +165,7 @@ def test_a_full_or_nearly_full_disk_fails_no_task_and_is_reported_once(cluster, 
 def test_spilled_results_are_reused_and_cached_like_others(monkeypatch, tmp_path):
     monkeypatch.setattr(memory, "CHECK_EVERY", 1)
     for cache in (None, tmp_path):
-        with af.Cluster(masters=1, cache=cache) as cluster:
+        with observing(af.Cluster(masters=1, cache=cache)) as cluster:
             first, other = (cluster.submit(job(count)).wait(SOON) for count in (4, 12))
             settle(cluster)
             assert spilled(first)

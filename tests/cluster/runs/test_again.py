@@ -3,6 +3,7 @@
 import threading
 
 import pytest
+from cached import observing
 from polling import SOON, until
 
 import agentflow as af
@@ -323,6 +324,7 @@ def test_a_map_over_more_items_computes_only_the_new_ones(sim):
 
 @pytest.mark.slow
 def test_what_was_gathered_without_a_failed_task_is_not_taken_over(sim, tmp_path):
+    observing(sim)
     mended = tmp_path / "mended"
 
     def load(part):

@@ -130,6 +130,33 @@ def test_what_a_command_names_and_creates_is_no_reason_to_run_it_again(book, bod
         assert [reruns.call("task", body)[1] for _ in range(2)] == [True, False]
 
 
+WITHOUT_A_PATH = """
+import ctypes
+def task(n):
+    libc = ctypes.CDLL(None)
+    descriptor = libc.creat(b'results', 0o600) if n else libc['open'](b'weights', 0)
+    size = libc.lseek(descriptor, 0, 2)
+    libc.close(descriptor)
+    return size
+"""
+
+
+def test_native_code_is_watched_although_no_name_or_path_suggests_a_file(book):
+    task = book.restart(WITHOUT_A_PATH)["task"]
+    with book.cluster() as cluster:
+        for size in (1, 2):
+            Path("weights").write_bytes(bytes(size))
+            assert cluster.submit(task, 0).result(timeout=SOON) == size
+
+
+def test_a_file_that_is_written_during_a_call_without_a_path_is_not_its_output(book):
+    task = book.restart(WITHOUT_A_PATH)["task"]
+    with book.cluster() as cluster:
+        cluster.submit(task, 1).wait(SOON)
+        Path("results").write_text("more rows")
+        assert cluster.submit(task, 1).wait(SOON).frames.attempts().empty
+
+
 def test_what_jupyter_and_an_editor_do_meanwhile_does_not_count(book):
     def save_all():
         for name in ("analysis.ipynb", ".~analysis.ipynb", "helpers.py", "README.md", "server.log"):

@@ -1,9 +1,11 @@
 """A cluster observes no files until it has a cache or `reuse=`, and nothing takes that for proof that its calls use none."""
 
 import calendar
+import contextlib
 import dataclasses
 import filecmp
 import functools
+import gc
 import importlib
 import math
 import os
@@ -214,6 +216,20 @@ def test_a_call_may_get_a_reader_from_the_initializer(tmp_path, path):
         Path(path).write_text("newer")
         with pytest.warns(ComputedAgain, match="cache="):
             assert cluster.submit(names["task"], reuse=first).result(timeout=SOON) == "newer"
+
+
+@pytest.mark.parametrize("is_live", [False, True])
+def test_a_freed_result_of_an_observed_run_stands_until_its_file_changes(sim, path, is_live):
+    flow = af.Workflow()
+    flow.add(np.char.upper, flow.add(np.array, flow.add(read, path)), id="last")
+    flow.add(np.sum, flow.add(np.ones, 3))
+    with af.Cluster(masters=1, workers=1) if is_live else contextlib.nullcontext(sim) as cluster:
+        run = observing(cluster).submit(flow, keep=False).wait(SOON)
+        for _ in range(2):
+            assert computed(run := cluster.submit(flow, keep=False, reuse=run)) == []
+            gc.collect()
+        Path(path).write_text("newer")
+        assert cluster.submit(flow, keep=False, reuse=run).result("last", timeout=SOON) == "NEWER"
 
 
 def test_a_map_with_effects_runs_again_without_a_warning(sim, path):

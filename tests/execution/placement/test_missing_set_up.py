@@ -5,6 +5,7 @@ import threading
 import warnings
 
 import pytest
+from cached import observing
 from polling import SOON
 
 import agentflow as af
@@ -136,7 +137,7 @@ def test_reuse_takes_no_result_that_lacked_the_set_up_nor_one_derived_from_it(no
             def first_rate(converted): return converted[0][0]
             def stamp(): return os.urandom(8)
         """)
-        first = cluster.submit(flow()).wait(timeout=SOON)
+        first = observing(cluster).submit(flow()).wait(timeout=SOON)
         assert first.result("rate") == 1
         notebook.settings["rate"] = 1  # as at the first submission, so that the code counts as unchanged
         second = cluster.submit(flow(), reuse=first).wait(timeout=SOON)

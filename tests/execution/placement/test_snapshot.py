@@ -9,6 +9,7 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 import pytest
+from cached import observing
 from polling import SOON, until
 
 import agentflow as af
@@ -177,7 +178,7 @@ def test_the_first_file_that_a_copy_of_a_cells_function_opens_is_observed(
     notebook.open = _modified_open
     notebook.run("def read(n):\n with open(f'{FLAG}{n}') as file: return file.read()")
     run = None
-    with af.Cluster(masters=1, cache=tmp_path / "cache" if has_cache else None) as cluster:
+    with observing(af.Cluster(masters=1, cache=tmp_path / "cache" if has_cache else None)) as cluster:
         for text in ("1", "200"):
             (tmp_path / "moved0").write_text(text)
             run = cluster.map(notebook.read, [0], executor=executor, reuse=None if has_cache else run)

@@ -8,10 +8,13 @@ import pickle
 import sys
 import threading
 import time
+import warnings
 
 import pytest
+from cached import observing
 
 import agentflow as af
+from agentflow.execution.cache.unchanged import ComputedAgain
 from agentflow.execution.file_facts import facts
 from agentflow.execution.worker.slot_lending import is_in_task
 
@@ -142,7 +145,7 @@ def test_items_that_read_files_are_reported_as_ranges_and_keep_their_own_facts(e
     for path in paths:
         path.write_text("word " * 100)
     with af.Cluster(workers=1, max_tasks=1, executor=executor) as cluster:
-        first = cluster.map(words, paths).wait(60)
+        first = observing(cluster).map(words, paths).wait(60)
         # In a process, a call that is interrupted for 2 ms reports its memory, which ends a range.
         assert executor == "processes" or cluster.read(lambda: cluster.plane().runs[first.id].ranges)
         paths[200].write_text("edited")
@@ -168,11 +171,15 @@ def test_reuse_sees_the_change_of_a_file_that_an_item_names(how, tmp_path, monke
     (path := tmp_path / "a.txt").write_bytes(b"old")
     read = read_unseen if how == "read without a hook" else read_then_edit
     with af.Cluster(workers=1) as cluster:
-        first = cluster.map(read, [path])
+        first = observing(cluster).map(read, [path])
         assert first.result(timeout=60) == [b"old"]
         if read is read_unseen:
             path.write_bytes(b"edited")
-        assert cluster.map(read, [path], reuse=first).result(timeout=60) == [b"edited"]
+        with warnings.catch_warnings(
+            action="ignore", category=ComputedAgain
+        ):  # it says that the file was edited
+            again = cluster.map(read, [path], reuse=first)
+        assert again.result(timeout=60) == [b"edited"]
 
 
 def test_a_bad_option_of_a_map_names_its_first_item():

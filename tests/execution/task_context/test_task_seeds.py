@@ -13,6 +13,7 @@ import cloudpickle
 import numpy as np
 import pandas as pd
 import pytest
+from cached import observing
 from polling import SOON
 
 import agentflow as af
@@ -186,6 +187,7 @@ def test_results_are_cached_by_seed_and_position(tmp_path, expected):
 
 @pytest.mark.parametrize("is_late", [False, True])
 def test_results_are_reused_by_seed_and_position(cluster, expected, is_late):
+    observing(cluster)
     calls = []
 
     def counted(item):

@@ -25,17 +25,14 @@ from agentflow.execution.file_facts.facts import (
     FILE,
     FOLDER,
     METADATA,
-    UNKNOWN,
     VARIABLE,
     Aspect,
     Fact,
-    Status,
     current_fact,
     display_path,
     facts_to_store,
     files_of,
     is_unchanged,
-    state_in,
     state_of,
     subject_of,
 )
@@ -94,7 +91,7 @@ class FileLog:
             self.read(Aspect.LINK, os.path.join(os.fsdecode(folder), name))
         return path
 
-    def read(self, aspect: Aspect, path: str, memos: Sequence[str] = (), status: Status = UNKNOWN) -> None:
+    def read(self, aspect: Aspect, path: str, memos: Sequence[str] = ()) -> None:
         """Note an input, also for the memoized functions that are running."""
         if memos and is_within(path, self._made_by_memos):
             self._defer(aspect, path, memos)
@@ -104,7 +101,7 @@ class FileLog:
         key = aspect, path
         fact = self._inputs.get(key)
         if fact is None:
-            fact = self._inputs.setdefault(key, current_fact(aspect, path, status))
+            fact = self._inputs.setdefault(key, current_fact(aspect, path))
         elif aspect is CONTENTS:
             self.rereads[path] = self.rereads.get(path, 0) + 1
         for name in memos:
@@ -135,13 +132,13 @@ class FileLog:
         for file in files:
             self.read(Aspect.CONTENTS, file, memos)
 
-    def add(self, use: Use, path: str, status: Status = UNKNOWN, memos: Sequence[str] = ()) -> None:
+    def add(self, use: Use, path: str, memos: Sequence[str] = ()) -> None:
         """Note a call of `os.stat` or the like."""
         if use is TEST:
             self._tested.add(path)
-        self.read(ASPECT_OF_USE[use], path, memos, status)
+        self.read(ASPECT_OF_USE[use], path, memos)
         if use is FIND_TO_OPEN:
-            self.name(path, status)
+            self.name(path)
 
     def write(self, path: str, memos: Sequence[str] = ()) -> None:
         """Note a file or a whole folder that is about to be written or deleted."""
@@ -168,10 +165,10 @@ class FileLog:
             files_of_memo(name)[aspect, path] = None
             self._deferred.add((name, aspect, path))
 
-    def name(self, path: str, status: Status = UNKNOWN) -> None:
+    def name(self, path: str) -> None:
         """Note a path that may reach code without hooks, or another process."""
         if path not in self._named:
-            self._named[path] = state_of(METADATA, path) if status is UNKNOWN else state_in(METADATA, status)
+            self._named[path] = state_of(METADATA, path)
 
     def close(self, memos: Sequence[str], window: Window | None) -> tuple[list[Fact], str]:
         """Return the facts, and the reason if the result must not be stored. The call can reach the functions `memos`."""

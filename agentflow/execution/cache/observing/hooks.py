@@ -109,9 +109,10 @@ def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *
 
 
 def _stat(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
-    for found, stack in _paths(observer, path if dir_fd is None else None):
+    if dir_fd is None and (found := _path(observer, path)):
+        absolute, stack = found
         if (use := use_of_stat(stack)) is not None:
-            observer.files.add(use, found, memos=stack.memos)
+            observer.files.add(use, absolute, stack.memos)
 
 
 def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
