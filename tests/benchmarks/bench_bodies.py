@@ -33,6 +33,10 @@ import agentflow as af
 COLUMNS = ("threads", "processes", "own cell", "after `reuse=`", "with a cache")
 HEADER = f"| Code | {' | '.join(COLUMNS)} |"
 
+AIM = 1.05
+AIMED_GROUPS = ("reading small files", "listing files, their sizes, `exists`")
+"""On a cluster that observes no files, the bodies of these groups should take at most `AIM` times as long as in a loop."""
+
 CALLS = range(3)
 """The fastest of these calls counts, since the first one after a patch also warms the interpreter up."""
 
@@ -195,6 +199,9 @@ def main() -> None:
             for key in filter(chosen.__contains__, group):
                 rows.append(ratios_of([group[key]() for _ in range(options.rounds)]))
                 print_row(key, cells_of(rows[-1]))
+            if rows and words in AIMED_GROUPS:
+                ratio = max(highest(rows)[column] for column in ("threads", "processes"))
+                print(f"{words}: {ratio:.2f} is {'within' if ratio <= AIM else 'ABOVE'} the aim of {AIM}")
             if options.write and len(rows) == len(group):
                 write_rows(HEADER, [[words, *cells_of(highest(rows))]])
 

@@ -20,7 +20,7 @@ import agentflow as af
 import toolbox
 from batched_probes import BatchedMap
 from map_probes import LongMap, close
-from probes import PATIENT
+from probes import PATIENT, observe
 from thresholds import shrink
 HERE, PROGRAM = os.getcwd(), os.getpid()"""
 
