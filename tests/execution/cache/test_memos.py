@@ -351,6 +351,22 @@ def test_a_load_in_a_thread_that_outlives_its_task_counts_as_unobserved(book, cl
     assert [answers(cluster, names["task"]) for _ in range(2)] == [({"large"}, 0, []), ({"large"}, 2, [])]
 
 
+def test_a_file_that_a_library_opens_without_a_hook_counts_for_every_caller_of_the_helper(book, cluster):
+    source = """
+        import functools, io, numpy as np
+        @functools.cache
+        def model():
+            with np.lib.npyio.DataSource().exists(path := FOLDER + "/weights") and io.FileIO(path) as file:
+                return file.read().decode()
+        def task(n): return model()
+    """
+    names = book.restart(source)
+    for text in ("small", "large"):
+        (book.folder / "weights").write_text(text)
+        names["model"].cache_clear()
+        assert cluster.map(names["task"], range(4), max_running=1).result(timeout=SOON) == [text] * 4
+
+
 def test_a_call_that_waits_for_an_unobserved_load_is_not_stored(book, cluster):
     names = book.restart(BACKGROUND.format(decorator="af.once_per_process"))
     (book.folder / "weights").write_text("small")

@@ -139,6 +139,9 @@ class FileLog:
         self.read(ASPECT_OF_USE[use], path, memos)
         if use is FIND_TO_OPEN:
             self.name(path)
+            # A named file counts only when this call ends, and other calls may get the helper's value before that.
+            if memos and state_of(EXISTENCE, path) == FILE:
+                self.read(_aspect_of(path), path, memos)
 
     def write(self, path: str, memos: Sequence[str] = ()) -> None:
         """Note a file or a whole folder that is about to be written or deleted."""
