@@ -5,6 +5,7 @@ The lists of packages err on the safe side: one that is missing has its folders 
 
 from __future__ import annotations
 
+import itertools
 import os
 import re
 import sys
@@ -106,6 +107,24 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     clocks: tuple[ClockUse, ...] = ()
     parses_dates: bool = False
     ignored: tuple[str, ...] = ()
+
+
+def combined(hints: Iterable[Hints]) -> Hints:
+    """Return the hints about several pieces of code together.
+
+    Examples
+    --------
+    >>> both = combined([Hints(names=("a.csv",)), Hints(names=("b.csv",), is_opaque=True)])
+    >>> both.names, both.is_opaque
+    (('a.csv', 'b.csv'), True)
+    """
+    fields: list[Any] = []
+    for default, *values in zip(*map(msgspec.structs.astuple, (Hints(), *hints)), strict=True):
+        # Tuples are joined. Of flags and texts, the first one that is set counts.
+        fields.append(
+            tuple(itertools.chain(*values)) if default == () else next(filter(None, values), default)
+        )
+    return Hints(*fields)
 
 
 def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:

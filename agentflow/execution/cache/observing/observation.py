@@ -21,10 +21,10 @@ from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.environment import Lookups, observe_environment
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
+from agentflow.execution.cache.observing.hints import Hints, combined, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.memo_files import LOADS
-from agentflow.execution.cache.observing.memos import Memo, MemoUse
+from agentflow.execution.cache.observing.memos import MemoUse
 from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
 from agentflow.execution.file_facts.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
@@ -99,51 +99,19 @@ def _unobserved(error: Exception) -> str:
     return f"what it did could not be observed ({type(error).__name__}: {error})"
 
 
-class _CombinedHints(msgspec.Struct, frozen=True):
-    """All hints of a call, combined."""
-
-    hints: Sequence[Hints]
-    uncacheable_reason: str
-    unhooked: str
-    may_read_clock: bool
-    uses_random: bool
-    has_path: bool
-    is_opaque: bool
-    names: list[str]
-    memos: list[str]
-    reading_memos: list[Memo]
-    ignored: list[str]
-
-    @classmethod
-    def of(cls, hints: Sequence[Hints]) -> _CombinedHints:
-        return cls(
-            hints,
-            uncacheable_reason=next(filter(None, (hint.uncacheable_reason for hint in hints)), ""),
-            unhooked=next((hint.unhooked for hint in hints if hint.unhooked), ""),
-            may_read_clock=any(hint.clocks or hint.parses_dates for hint in hints),
-            uses_random=any(hint.uses_random for hint in hints),
-            has_path=any(hint.has_path for hint in hints),
-            is_opaque=any(hint.is_opaque for hint in hints),
-            names=[name for hint in hints for name in hint.names],
-            memos=[name for hint in hints for name in hint.memos],
-            reading_memos=[memo for hint in hints for memo in hint.reading_memos],
-            ignored=[name for hint in hints for name in hint.ignored],
-        )
-
-
 class BatchObserver:
     """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
 
     def __init__(self) -> None:
-        self._summaries: dict[int, _CombinedHints] = {}
+        self._summaries: dict[int, Hints] = {}
         """By the `id` of their hints."""
 
-    def prepare(self, hints: Sequence[Hints]) -> _CombinedHints:
+    def prepare(self, hints: Sequence[Hints]) -> Hints:
         """Have the hooks in place for a call, and combine its hints."""
         summary = self._summaries.get(id(hints))
         if summary is None or PATCHES.may_vanish:
             PATCHES.hold(self)
-        return summary or self._summaries.setdefault(id(hints), _CombinedHints.of(hints))
+        return summary or self._summaries.setdefault(id(hints), combined(hints))
 
     def close(self) -> None:
         """Release the hooks."""
@@ -195,7 +163,9 @@ class Observation:
         if batch is None:
             batch = self._own_batch = BatchObserver()
         code = self._code = batch.prepare(hints)
-        reason = code.may_read_clock and clock_reason(call.func, call.args, call.keywords, hints)
+        reason = (code.clocks or code.parses_dates) and clock_reason(
+            call.func, call.args, call.keywords, [code]
+        )
         self.uncacheable_reason = reason or code.uncacheable_reason
         arguments = leaves(items_and_constants(call))
         # The others are not kept, since the call may free the items of a list.
@@ -305,8 +275,7 @@ class Observation:
 
     def _open_window(self) -> Window:
         if self._window is None:
-            places = list(places_in(self._arguments))
-            places += [place for hint in self._code.hints for place in hint.places]
+            places = [*places_in(self._arguments), *self._code.places]
             paths = [*self._note_named_files(), *map(os.path.abspath, places)]
             window = WATCH.open(name_of(self._call.func), paths)
             window.has_path = self._code.has_path or bool(paths)
@@ -356,7 +325,7 @@ class Observation:
             return f"more files were opened while it ran than the system could report; {_DECLARE}"
         if self.program and window.unwatched_reason:
             return f"the files of the program {self.program} cannot be observed ({window.unwatched_reason}); {_DECLARE}"
-        reader = next((hint.reader for hint in self._code.hints if hint.reader), "")
+        reader = self._code.reader
         if reader and not any(fact.aspect in DATA_ASPECTS for fact in facts):
             elsewhere = "none was in the working directory or in a folder that the call names"
             return (
