@@ -283,7 +283,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """Guards the replacement of schedules and autoscalers."""
         self._closing = threading.Lock()
         """Held by the one thread that closes the cluster."""
-        _open.add(self)
+        _open[self] = None
         try:
             if max_workers is not None and home is not None:
                 _check_slots(backend, max_tasks)
@@ -704,7 +704,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def _release(self, *, shut_down: bool) -> str:
         """Free what the cluster has in this process, and return the text of a `LeftRunning` warning, if any."""
-        _open.discard(self)
+        _open.pop(self, None)
         try:
             return self._backend.close(shut_down=shut_down)
         finally:  # the user may interrupt the wait for running tasks
@@ -898,7 +898,7 @@ def _check_unused(local_only: Mapping[str, Any]) -> None:
 
 # --- Open clusters ----------------------------------------------------------------------------------------
 
-_open: set[Cluster] = set()
+_open: dict[Cluster, None] = {}
 """Strong references: a cluster that no variable holds keeps running, and must be closed at exit.
 
 Any thread adds and removes clusters, so readers take a copy.
@@ -907,7 +907,7 @@ Any thread adds and removes clusters, so readers take a copy.
 
 def open_clusters() -> list[Cluster]:
     """Return the open clusters of this process, oldest first."""
-    return sorted(_open, key=lambda cluster: cluster.began)
+    return list(_open)
 
 
 def _is_failing() -> bool:

@@ -138,6 +138,16 @@ class RealtimeDriver:
 
         self.call(change)
 
+    def skip_idle_time(self) -> float:
+        """Advance the clock to the next event, and return the seconds skipped. Call it on the loop, at a speed of 1."""
+        skipped = self._planned - self.now
+        if self.host.busy or not 0.0 < skipped < math.inf:
+            return 0.0
+        self._base += skipped
+        self._origin -= skipped
+        self._set_timer(self.now, reset=True)
+        return skipped
+
     # --- from any thread --------------------------------------------------------------------------------
 
     def ask(self, node_id: NodeId, request: Any, callback: Callable[[Any, bool], None]) -> int:

@@ -195,6 +195,14 @@ def test_a_cluster_left_open_does_not_keep_the_interpreter():
     assert (done.stdout.strip(), done.stderr) == ("5", "")
 
 
+def test_the_first_election_timeout_is_skipped_and_the_time_of_day_stays_true():
+    config = af.RaftConfig(election_timeout_ms=600_000, heartbeat_interval_ms=60_000)
+    with af.Cluster(masters=3, workers=0, config=config) as cluster:
+        assert cluster.leader
+        assert cluster.now > 60
+        assert time.time() <= cluster.began + cluster.now + 1 <= time.time() + 2
+
+
 def test_time_may_be_slowed_stopped_and_let_go_on():
     with af.Cluster(masters=3, workers=2, speed=0.2) as cluster:
         assert cluster.leader, "the first election is not waited for at the audience's speed"
