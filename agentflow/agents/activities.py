@@ -15,10 +15,11 @@ from typing import Any, TypeVar
 
 from agentflow._util.masked_logs import masked_logger
 from agentflow.agents.call import Call
-from agentflow.agents.consumer import current, current_agent
+from agentflow.agents.consumer import current
 from agentflow.agents.definition import Definition
 from agentflow.agents.node import AgentNode, Serials
 from agentflow.errors import Closed
+from agentflow.runtime.loops import current_agent
 
 T = TypeVar("T")
 

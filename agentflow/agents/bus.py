@@ -245,7 +245,7 @@ class Bus:
 
     def _unless_busy(self, read: Callable[[], _T]) -> _T | None:
         """Return the result of `read`, or None if the loop keeps it waiting."""
-        from agentflow.observe.status import within
+        from agentflow.runtime.wait import within
 
         return read() if self.virtual else within(1.0, read)
 

@@ -32,6 +32,7 @@ from agentflow.core.agents.messages import SCALAR, AgentMessage, as_type, copied
 from agentflow.errors import Closed, RequestTimeout
 from agentflow.execution.telemetry.tracing import spans_here
 from agentflow.execution.worker.failures import report_of
+from agentflow.runtime.loops import current_agent
 
 READER_TIMEOUT_SECS: Final = 600.0
 """A streaming handler fails if its reader asks for no more parts for this many seconds."""
@@ -64,9 +65,6 @@ class Handling(msgspec.Struct, frozen=True):
 
 
 current: contextvars.ContextVar[Handling | None] = contextvars.ContextVar("agentflow.handling", default=None)
-
-current_agent: contextvars.ContextVar[str | None] = contextvars.ContextVar("agentflow.agent", default=None)
-"""The name of the agent whose handler or activity is running."""
 
 
 class _Window:

@@ -10,24 +10,24 @@ import functools
 import random
 import types
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from agentflow.check.shared_state import SharedState
-from agentflow.core.custom_nodes.callback_guard import NodeGuard
-from agentflow.core.custom_nodes.callbacks import CallbackMachine, callbacks
-from agentflow.core.custom_nodes.context import Context
-from agentflow.core.custom_nodes.fixed_draws import FixedDraws
-from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS, TWIN
 from agentflow.core.custom_nodes.topology import Topology, named_nodes, weights_of
 from agentflow.core.machine import Machine
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.lookup import find_named
-from agentflow.runtime.callback_guard import CallbackGuard
 from agentflow.runtime.host import Host
-from agentflow.runtime.stable import StableMemory
 from agentflow.transport.network import Network
+
+if TYPE_CHECKING:
+    from agentflow.check.shared_state import SharedState
+    from agentflow.core.custom_nodes.callback_guard import NodeGuard
+    from agentflow.core.custom_nodes.callbacks import CallbackMachine
+    from agentflow.core.custom_nodes.context import Context
+    from agentflow.core.custom_nodes.system_model import SystemModel
+    from agentflow.runtime.callback_guard import CallbackGuard
 
 NodeFactory: TypeAlias = Callable[[], Any]
 """A class with callbacks, or a function that returns an instance of one."""
@@ -66,17 +66,38 @@ class CustomNodes:
         self._draws: dict[NodeId, deque[float]] = {}
         self.factories: dict[NodeId, NodeFactory] = {}
         self.topology: Topology = "complete"
-        self.system = ASYNCHRONOUS
         self.common: dict[type, SharedState] = {}
         self.observer: Callable[[CallbackMachine], None] | None = None
-        self.guard = CallbackGuard(is_live=True)
         self.node_guard: NodeGuard | None = None
+
+    @functools.cached_property
+    def system(self) -> SystemModel:
+        """What the nodes may assume; asynchronous, unless a simulation assigns another model."""
+        from agentflow.core.custom_nodes.system_model import ASYNCHRONOUS
+
+        return ASYNCHRONOUS
+
+    @functools.cached_property
+    def guard(self) -> CallbackGuard:
+        """Stops callbacks that do not return. A simulation assigns its own."""
+        from agentflow.runtime.callback_guard import CallbackGuard
+
+        return CallbackGuard(is_live=True)
+
+    def inspect(self, factories: Collection[NodeFactory]) -> None:
+        """Warn about mistakes in classes before they are added. Call it outside the loop, since it imports the checkers."""
+        self.guard.inspect_all(factories)
+        for make in factories:
+            self._watch_shared_state(make)
 
     def add(self, node_id: NodeId, make: NodeFactory, *, start: bool = True) -> None:
         """Add a node, and update the peers of the others.
 
         Nodes that must know each other when they start are added with `start=False` and started afterwards.
         """
+        from agentflow.core.custom_nodes.callbacks import CallbackMachine
+        from agentflow.runtime.stable import StableMemory
+
         if node_id in self._host.nodes:
             raise InvalidConfig(f"node {node_id!r} exists already; choose another name", field="node_id")
         has_place = isinstance(self.topology, str) or self.system.identity(node_id) in self.topology
@@ -107,6 +128,9 @@ class CustomNodes:
 
     def fix_draws(self, node_id: NodeId, fractions: Iterable[float]) -> None:
         """Queue the next results of a node's `ctx.random`. The queue survives crashes."""
+        from agentflow.core.custom_nodes.callbacks import CallbackMachine
+        from agentflow.core.custom_nodes.fixed_draws import FixedDraws
+
         machine = self._host.machine(node_id)
         queue = self._draws.setdefault(node_id, deque())
         queue.extend(fractions)
@@ -114,11 +138,16 @@ class CustomNodes:
             machine.ctx.random = FixedDraws(queue, machine.ctx.random)
 
     def _context(self, node_id: NodeId, peers: tuple[NodeId, ...], rng: random.Random, now: float) -> Context:
+        from agentflow.core.custom_nodes.context import Context
+        from agentflow.core.custom_nodes.fixed_draws import FixedDraws
+
         queue = self._draws.get(node_id)
         draws = rng if queue is None else FixedDraws(queue, rng)
         return Context(node_id, peers, draws, now, weights_of(self.topology, self.system.identity(node_id)))
 
     def _make(self, node_id: NodeId, stored: Any, incarnation: int, now: float) -> Machine:
+        from agentflow.core.custom_nodes.callbacks import callbacks
+
         key = f"{self._seed}/{node_id}/{incarnation}"
         factory = callbacks(
             self.factories[node_id],
@@ -138,6 +167,8 @@ class CustomNodes:
 
     def _watch_shared_state(self, make: NodeFactory) -> None:
         """Record the state that the instances of a class share, before any of them changes it."""
+        from agentflow.check.shared_state import SharedState
+
         if isinstance(make, type) and make not in self.common:
             self.common[make] = SharedState(make, has_globals=False)
 
@@ -172,6 +203,8 @@ def checked_nodes(
     """
     twins = {}
     if has_twins and isinstance(nodes, Mapping):
+        from agentflow.core.custom_nodes.system_model import TWIN
+
         twins = {name: make for name, make in nodes.items() if str(name).endswith(TWIN)}
         nodes = {name: make for name, make in nodes.items() if name not in twins}
     own = named_nodes({} if nodes is None else nodes, topology) | twins

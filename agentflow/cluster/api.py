@@ -19,29 +19,21 @@ from agentflow.backends.backend import Backend, BackendView
 from agentflow.backends.checks import check_readable, checked_timeout
 from agentflow.backends.custom_nodes import check_factory
 from agentflow.backends.telemetry import Telemetry
-from agentflow.check import History
-from agentflow.check.histories.node_history import history_of_trace
 from agentflow.cluster.commands import Commands
-from agentflow.cluster.handles import MasterHandle, Nodes, Request, WorkerHandle, await_reply, send_request
-from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.membership import Membership
 from agentflow.cluster.runs.like_futures import went_to_function
 from agentflow.cluster.runs.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.runs.run_manager import RunManager
-from agentflow.cluster.streams.stream import Stream, start_stream
 from agentflow.cluster.submitting.jobs import Job, job_of_apply, job_of_map, job_of_starmap, job_of_submit
 from agentflow.cluster.submitting.pending_run import PendingRun
 from agentflow.cluster.submitting.submit import yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
-from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import KeySet
 from agentflow.core.control.plane import Plane
-from agentflow.core.custom_nodes.callbacks import CallbackMachine
-from agentflow.core.custom_nodes.context import plain_copy
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import Stored
 from agentflow.core.record import Record
-from agentflow.core.scheduling import QueueStats, Workflow
+from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.task_options import implemented_by
 from agentflow.core.scheduling.tasks import PriorityLike, TaskPriority
 from agentflow.core.scheduling.workflow import TaskFunction
@@ -54,12 +46,7 @@ from agentflow.execution.worker.slot_lending import order_here
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
 from agentflow.locks.checks import checked_key
 from agentflow.locks.suggestions import ARGUMENTS_OF_CLUSTER_LOCK
-from agentflow.observe.diagnosis import diagnose_cluster, diagnose_message, diagnose_run, diagnose_task
-from agentflow.observe.explaining import Explanation
-from agentflow.observe.tables.frames import ClusterFrames, RunFrames
-from agentflow.observe.tables.queue_stats import queue_stats
-from agentflow.observe.tables.rows import MEMORY_COLUMNS, memory_rows
-from agentflow.observe.waits import account_of
+from agentflow.runtime.loops import current_agent
 from agentflow.runtime.ports import load
 from agentflow.runtime.wait import Waitable
 from agentflow.transport.network import Network
@@ -68,12 +55,23 @@ if TYPE_CHECKING:
     import pandas as pd
 
     from agentflow.agents.agent import AgentCommunication
+    from agentflow.check import History
+    from agentflow.cluster.handles import MasterHandle, Request, WorkerHandle
     from agentflow.cluster.integrations.as_dask import DaskScheduler
+    from agentflow.cluster.keyvalue import KeyValueClient
+    from agentflow.cluster.streams.stream import Stream
+    from agentflow.core.agents.messages import AgentMessage
+    from agentflow.core.scheduling import QueueStats
     from agentflow.locks import BlockingLock, LockInfo
+    from agentflow.observe.explaining import Explanation
+    from agentflow.observe.tables.frames import ClusterFrames, RunFrames
     from agentflow.transport.tcp import Tally
 
 
 _T = TypeVar("_T")
+
+STEPS: Final = 300_000
+"""The default step limit of the search for a linearization."""
 
 MEMBERSHIP_SECS: Final = 10.0
 """The default timeout for adding or removing a master."""
@@ -410,6 +408,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         [0, 1, 4, 9, 16]
         >>> squares.close()
         """
+        from agentflow.cluster.streams.stream import start_stream
+
         self._backend.check_open()
         own = yield_to_function(fn, options, buffersize=buffersize, ordered=ordered, progress=progress)
         return start_stream(self._runs, fn, iterables, options, **own)
@@ -522,6 +522,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> client.cas("x", 1, 2), client.get("x")
         (True, 2)
         """
+        from agentflow.cluster.keyvalue import KeyValueClient
+
         backend = self._backend
         backend.check_open()
         if not isinstance(name, str) or not name:
@@ -570,8 +572,6 @@ class ClusterAPI(Watchable, SuggestsNames):
         ...     print("only one program at a time gets here")
         only one program at a time gets here
         """
-        from agentflow.agents.consumer import current_agent
-
         self._backend.check_open()
         task = current_task()
         owner = current_agent.get() if task is None else task.worker
@@ -653,11 +653,15 @@ class ClusterAPI(Watchable, SuggestsNames):
     @property
     def masters(self) -> Mapping[NodeId, MasterHandle]:
         """The voting masters by id. A master that is still joining is not included."""
+        from agentflow.cluster.handles import MasterHandle, Nodes
+
         return Nodes(self._backend.voters(), lambda node: MasterHandle(self._backend, self, node))
 
     @property
     def workers(self) -> Mapping[NodeId, WorkerHandle]:
         """The workers by id."""
+        from agentflow.cluster.handles import Nodes, WorkerHandle
+
         return Nodes(self._backend.workers(), lambda node: WorkerHandle(self._backend, self, node))
 
     def add_master(self, *, timeout: float | None = MEMBERSHIP_SECS) -> MasterHandle:
@@ -691,6 +695,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> sim.add_master().id, len(sim.masters)
         ('master-4', 4)
         """
+        from agentflow.cluster.handles import MasterHandle
+
         return MasterHandle(self._backend, self, self._membership.add_master(checked_timeout(timeout)))
 
     def remove_master(self, master: Any, *, timeout: float | None = MEMBERSHIP_SECS) -> None:
@@ -793,6 +799,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> cluster.submit(pow, 2, 10, group="gpu").result()
         1024
         """
+        from agentflow.cluster.handles import WorkerHandle
+
         worker_id = self._membership.add_worker(
             group,
             max_tasks=max_tasks,
@@ -928,6 +936,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> sim.run_until(lambda s: request.done), request.result
         (True, 42)
         """
+        from agentflow.core.custom_nodes.context import plain_copy
+
         node_id = self._membership.custom_node_id(
             node, f"so it cannot take {message!r}; clients ask masters: client(name).set(key, value)"
         )
@@ -935,6 +945,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         return self._send_request(node_id, plain_copy(message), f"{message!r} to {node_id}")
 
     def _send_request(self, node_id: NodeId, message: Any, label: str) -> Request:
+        from agentflow.cluster.handles import send_request
+
         return send_request(self._backend, node_id, message, label)
 
     def ask(self, node: Any, message: Any, *, timeout: float = 60.0) -> Any:
@@ -964,6 +976,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> af.Simulation(nodes={"a": Doubler}).ask("a", 21)
         42
         """
+        from agentflow.cluster.handles import await_reply
+
         self._backend.check_can_wait()
         request = self.tell(node, message)
         if not await_reply(self._backend, request, timeout):
@@ -1132,6 +1146,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> why.cause, why.down
         ('lost_quorum', ('master-2', 'master-3'))
         """
+        from agentflow.observe.diagnosis import diagnose_cluster, diagnose_message
+
         return (
             diagnose_cluster(self._backend) if message is None else diagnose_message(self._backend, message)
         )
@@ -1175,6 +1191,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> check_linearizable(sim.history(), "register")
         <Verdict violated: linearizable: ...>
         """
+        from agentflow.check.histories.node_history import history_of_trace
+
         deployment = self._backend.deployment
         history = history_of_trace(self._backend.records(), deployment.custom.factories, request, answer)
         if not deployment.holds_nodes:
@@ -1184,6 +1202,8 @@ class ClusterAPI(Watchable, SuggestsNames):
     @property
     def frames(self) -> ClusterFrames:
         """The cluster's tables as DataFrames, such as `frames.tasks()` and `frames.workers()`."""
+        from agentflow.observe.tables.frames import ClusterFrames
+
         self._note_outcomes_read()
         return ClusterFrames(self)
 
@@ -1208,6 +1228,9 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> sim.queue_stats().depth
         3
         """
+        from agentflow.observe.tables.queue_stats import queue_stats
+        from agentflow.observe.waits import account_of
+
         self._note_outcomes_read()
         backend = self._backend
         return backend.read(lambda: queue_stats(account_of(backend), backend.now))
@@ -1215,6 +1238,8 @@ class ClusterAPI(Watchable, SuggestsNames):
     def memory(self) -> pd.DataFrame:
         """Return a row for each run, with the size and number of its stored values and the number released."""
         import pandas as pd
+
+        from agentflow.observe.tables.rows import MEMORY_COLUMNS, memory_rows
 
         backend, runs = self._backend, self._runs
         if runs.retention is not None:
@@ -1412,10 +1437,14 @@ class ClusterAPI(Watchable, SuggestsNames):
 
     def explain(self, run: Run, task: TaskId) -> Explanation:
         """Explain the state of a task; see `Run.explain`."""
+        from agentflow.observe.diagnosis import diagnose_task
+
         return diagnose_task(self._backend, run.id, task)
 
     def why_left(self, run: RunId) -> Explanation:
         """Explain what the first unfinished task of a run is waiting for."""
+        from agentflow.observe.diagnosis import diagnose_run
+
         return diagnose_run(self._backend, run)
 
     def why_gone(self, run: RunId, task: TaskId) -> str:
@@ -1454,6 +1483,8 @@ def backend_of(cluster: ClusterAPI) -> BackendView:
 
 def _copy_of_node(machine: Any) -> Any:
     """Deep-copy a custom node. Attributes that cannot be copied, such as locks, are shared with the original."""
+    from agentflow.core.custom_nodes.callbacks import CallbackMachine
+
     if not isinstance(machine, CallbackMachine):
         return None
     with contextlib.suppress(Exception):

@@ -38,9 +38,6 @@ from agentflow.ids import Index, NodeId
 from agentflow.observe.status.spacetime import BEGINNING
 from agentflow.runtime.trace import Trace
 
-STEPS: Final = 300_000
-"""The default step limit of the search for a linearization."""
-
 MESSAGES_BEFORE: Final = 16
 """The number of messages before a violation that its diagram shows."""
 

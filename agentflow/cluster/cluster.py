@@ -26,11 +26,8 @@ from agentflow.backends.checks import checked_timeout, checked_type
 from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.backends.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.backends.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
-from agentflow.check import Verdict
-from agentflow.check.decisions import checked_decisions
-from agentflow.cluster.api import ClusterAPI
+from agentflow.cluster.api import STEPS, ClusterAPI
 from agentflow.cluster.cache import Cache, cache_of, flow_meant, outdated_frame
-from agentflow.cluster.checking import STEPS, check_cluster
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.retention import (
     KEPT_BYTES,
@@ -39,7 +36,8 @@ from agentflow.cluster.freeing.retention import (
     Retention,
     checked_limit,
 )
-from agentflow.cluster.kernel_activity import report_activity
+from agentflow.cluster.integrations.open_executors import count_unfinished, finish_executors
+from agentflow.cluster.leaving import finish_work, raise_unread
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.cluster.membership import Adaptive
 from agentflow.cluster.one_per_cell import OnePerCell
@@ -60,12 +58,13 @@ from agentflow.executors.processes import call_before_pools_close
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import current_kernel
 from agentflow.introspection.late_annotations import signature_of
-from agentflow.observe.status.clusters import within
+from agentflow.runtime.wait import within
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
     import pandas as pd
 
+    from agentflow.check import Verdict
     from agentflow.cluster.integrations.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
@@ -291,7 +290,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
                 runs.observe()
             # Not only at `close`: earlier programs may have been killed, or left their runs unfinished.
             runs.prune()
-            report_activity(backend, runs.registry)
+            if current_kernel() is not None:
+                from agentflow.cluster.kernel_activity import report_activity
+
+                report_activity(backend, runs.registry)
             show_after_cells(runs)
             call_before_pools_close(_end_script)
         except BaseException:  # the caller gets no cluster to close
@@ -519,6 +521,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         ...     run.result(), cluster.check()
         (1024, <Verdict ok: cluster>)
         """
+        from agentflow.check.decisions import checked_decisions
+        from agentflow.cluster.checking import check_cluster
+
         if properties:
             raise Refused(
                 "a live cluster cannot revisit its past states to check your own properties; "
@@ -675,8 +680,6 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             self._closing.release()
 
     def _report_unattended(self, report: Callable[[list[RunProgress]], None]) -> None:
-        from agentflow.cluster.integrations.as_executor import count_unfinished
-
         report_dropped_futures(count_unfinished(self._runs))
         runs = self._runs.registry.all_progress()
         if self._backend.deployment.holds_nodes:
@@ -687,8 +690,6 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def _leave(self) -> None:
         """Finish the work, and raise a failure that the program can no longer read."""
-        from agentflow.cluster.leaving import finish_work, raise_unread
-
         if not (self._backend.closed or self._backend.is_forked):
             finish_work(self._runs, [progress_of(each.last) for each in self._schedules if each.last])
             raise_unread(self._runs)
@@ -927,8 +928,6 @@ def _ends_abruptly() -> bool:
 
 @functools.cache  # it may be called twice
 def _end_script() -> None:
-    from agentflow.cluster.integrations.as_executor import finish_executors
-
     if not _ends_abruptly():
         leave_all(open_clusters())
     finish_executors()

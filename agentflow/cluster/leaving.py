@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from agentflow._util.text import plural
-from agentflow.cluster.integrations.as_executor import has_calls, unfinished_runs
+from agentflow.cluster.integrations.open_executors import has_calls, unfinished_runs
 from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.task_output import wait_showing
@@ -22,8 +22,6 @@ from agentflow.cluster.runs.unread_failures import unread_error
 from agentflow.core.control.runs import StateCode
 from agentflow.errors import TimedOut
 from agentflow.execution.worker.slot_lending import order_here
-from agentflow.observe.diagnosis import diagnose_stuck, snapshot_of
-from agentflow.observe.explaining.stuck_runs import are_stuck
 from agentflow.observe.waiting import JobCounts, Watcher
 
 STUCK_SECS: Final = 2.0
@@ -98,6 +96,9 @@ class _Leaving:
 
     def _check(self) -> None:
         """Raise if all the remaining work has been stuck for long enough."""
+        from agentflow.observe.diagnosis import diagnose_stuck, snapshot_of
+        from agentflow.observe.explaining.stuck_runs import are_stuck
+
         backend, runs = self._backend, self._unfinished()
         ids = [run.id for run in runs]
         is_stuck = bool(runs) and backend.read(lambda: are_stuck(snapshot_of(backend), ids))

@@ -28,26 +28,6 @@ Read `base` first, then `threads`, `remote` and `futures`. The other modules:
 - Measuring a call: `timeouts` from its real start, `peak_memory`, and `child_time` for the programs that it starts.
 """
 
-from agentflow.executors.base import CallOutcome, InlineRunner, Runner, perform
-from agentflow.executors.choose import ExecutorSpec, runner_for
-from agentflow.executors.engines import RayExecutor
-from agentflow.executors.futures import ExecutorRunner
-from agentflow.executors.processes import ProcessRunner
-from agentflow.executors.threads import ThreadRunner
+import lazy_loader as _lazy_loader
 
-Outcome = CallOutcome
-"""The name of `CallOutcome` in release 0.4."""
-
-__all__ = [
-    "CallOutcome",
-    "ExecutorRunner",
-    "ExecutorSpec",
-    "InlineRunner",
-    "Outcome",
-    "ProcessRunner",
-    "RayExecutor",
-    "Runner",
-    "ThreadRunner",
-    "perform",
-    "runner_for",
-]
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

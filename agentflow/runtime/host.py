@@ -22,7 +22,6 @@ from agentflow.runtime.dispatch import Dispatcher
 from agentflow.runtime.hosted_node import HostedNode, PendingRequests, TimerHeap, down, no_such_node
 from agentflow.runtime.perform import Performer
 from agentflow.runtime.ports import Disk, Driver, Factory, Launcher, NoDriver, NoteObserver, save
-from agentflow.runtime.runaway import Endless
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Codec, Wires
 
@@ -111,6 +110,8 @@ class Host:
 
     def stop_runaway(self, node_id: NodeId, why: str) -> None:
         """Crash a node that keeps virtual time from advancing."""
+        from agentflow.runtime.runaway import Endless
+
         node = self.hosted.get(node_id)
         if node is not None and node.machine is not None:
             self.performer.fail(node, Endless(why), -1)

@@ -24,6 +24,9 @@ from agentflow._util.system.forks import free_in_children, in_children
 from agentflow.errors import Refused
 from agentflow.runtime.wait import interrupt_safe_future
 
+current_agent: contextvars.ContextVar[str | None] = contextvars.ContextVar("agentflow.agent", default=None)
+"""The name of the agent whose handler or activity is running."""
+
 T = TypeVar("T")
 
 _log = logging.getLogger("agentflow")

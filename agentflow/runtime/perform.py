@@ -17,8 +17,7 @@ from typing import Any, ClassVar, Protocol
 import msgspec
 
 from agentflow._util.masked_logs import masked_logger
-from agentflow.core.custom_nodes.callback_errors import report_error
-from agentflow.core.custom_nodes.context import ATOMS
+from agentflow.core.control.commands import Report
 from agentflow.core.machine import (
     Abandon,
     Answer,
@@ -32,8 +31,10 @@ from agentflow.core.machine import (
     Recall,
     Send,
 )
+from agentflow.core.nodes import messages
 from agentflow.core.raft import Message
 from agentflow.core.record import Record, word_of
+from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import Refused
 from agentflow.errors.text_secrets import mask_urls
 from agentflow.ids import AttemptId, NodeId
@@ -41,7 +42,6 @@ from agentflow.runtime.hosted_node import HostedNode, PendingRequests
 from agentflow.runtime.ports import Disk, Driver, Launcher, NoteObserver, save
 from agentflow.runtime.trace import Trace
 from agentflow.transport.base import Wires
-from agentflow.transport.codec import TYPES
 from agentflow.transport.network import Traffic
 
 _log = masked_logger("agentflow")
@@ -277,6 +277,8 @@ class Performer:
                     on_crash()
                 except Exception as error:
                     inner_frames = error.__traceback__ and error.__traceback__.tb_next  # omit this frame
+                    from agentflow.core.custom_nodes.callback_errors import report_error
+
                     report = report_error(error.with_traceback(inner_frames), "when it went down")
                     self._host.trace.append(now, node.id, "error", cause, payload=report)
             waiting, running = node.inbox, node.running
@@ -303,8 +305,9 @@ class Performer:
         _log.error("%s crashed: %s", node.id, text, exc_info=error, extra={"node": node.id})
 
 
-_NAMES = {kind: kind.__name__ for kind in (*ATOMS, list, tuple, *TYPES) if not hasattr(kind, "type")}
-"""Cached names of the message classes without a `type`; `__name__` of a built-in class allocates a string."""
+_FREQUENT = (Report, messages.Orders, messages.Pulse, messages.Updates, messages.Ask, messages.Tell)
+_NAMES = {kind: kind.__name__ for kind in (*ATOMS, list, tuple, *_FREQUENT)}
+"""Cached names of frequent message classes without a `type`; `__name__` of a built-in class allocates a string."""
 
 
 def name_of(message: Any) -> str:

@@ -21,8 +21,8 @@ import msgspec
 
 from agentflow._util.data_repr import public_fields
 from agentflow._util.numeric import whole
-from agentflow.core.custom_nodes.context import ATOMS
 from agentflow.core.record import Record
+from agentflow.core.values.value_copies import ATOMS
 from agentflow.errors import InvalidConfig
 from agentflow.runtime.trace_sizes import payload_bytes
 

@@ -9,16 +9,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from enum import Enum
-from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
-from agentflow.core.agents.handle_messages import Post
-from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import Report, SubmitRun
 from agentflow.core.nodes.messages import Orders, Progress, Pulse
-from agentflow.core.raft import Message
 from agentflow.core.record import Record
 from agentflow.objects.sizes import size_bytes
 
@@ -44,9 +40,7 @@ def payload_bytes(records: Iterable[Record]) -> int:
         if kind in _SCALARS or (kind is str and len(each) <= ITEM_BYTES) or (key := id(each)) in seen:
             continue
         seen.add(key)
-        if kind in _FIELDS:
-            waiting += _FIELDS[kind](each)
-        elif kind in _SIZES:
+        if kind in _SIZES:
             size += _SIZES[kind](each)
         elif kind in _CONTAINERS:
             size += each.__sizeof__() + ITEM_BYTES * len(each)
@@ -55,7 +49,8 @@ def payload_bytes(records: Iterable[Record]) -> int:
                 if kind is dict:
                     waiting += each.values()
         elif isinstance(each, msgspec.Struct):
-            waiting += msgspec.structs.astuple(each)
+            # The most frequent structs name the few fields that can be large.
+            waiting += getattr(kind, "_large_fields", msgspec.structs.astuple)(each)
         elif not isinstance(each, Enum):
             size += size_bytes(each)
     return size
@@ -93,10 +88,3 @@ _SIZES: Final[dict[type, Callable[[Any], int]]] = {
     Report: _of_report,
     Progress: _of_progress,
 }
-
-_FIELDS: Final[dict[type, Callable[[Any], Iterable[Any]]]] = {
-    AgentMessage: attrgetter("content", "subject"),
-    Post: attrgetter("content", "draft.content"),
-    Message: attrgetter("entries", "snapshot"),
-}
-"""For the most frequent structs, the few fields that can be large."""

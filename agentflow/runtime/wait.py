@@ -13,7 +13,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 SLICE_SECS = 0.05 if os.name == "nt" else 1.0
 """The longest single wait. On Windows, waiting for a lock cannot be interrupted, so it is kept short."""
@@ -23,6 +23,10 @@ SIGNAL_POLL_SECS = 0.1
 
 FIRST_POLL_SECS, LONGEST_POLL_SECS = 0.001, 0.05
 """The first and the longest pause when polling without a signal."""
+
+_JOIN_SECS = 0.1
+
+_T = TypeVar("_T")
 
 
 class Waitable(Protocol):
@@ -170,3 +174,26 @@ def wait_until(signal: Waitable | None, done: Callable[[], bool], timeout: float
                 return False
             signal.wait(min(left, SLICE_SECS))
     return True
+
+
+def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
+    """Call `fn` in a thread and return its result, or None if it times out."""
+    found: list[_T] = []
+    errors: list[Exception] = []
+
+    def look() -> None:
+        try:
+            found.append(fn())
+        except Exception as error:
+            errors.append(error)
+
+    reader = threading.Thread(target=look, name="agentflow-status", daemon=True)
+    reader.start()
+    # A full garbage collection stops every thread, on a busy machine for over a second. It then uses up one slice,
+    # and not the whole timeout, which would make a healthy cluster look unresponsive.
+    slices = max(1, round(seconds / _JOIN_SECS))
+    for _ in range(slices):
+        reader.join(seconds / slices)
+    if errors:
+        raise errors[0]
+    return found[0] if found else None

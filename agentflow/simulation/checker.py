@@ -25,7 +25,8 @@ from agentflow.check import (
 from agentflow.check.decisions import judge_decisions
 from agentflow.check.masters.masters_tables import Held, judge_tables
 from agentflow.check.verdict import violated
-from agentflow.cluster.checking import STEPS, located
+from agentflow.cluster.api import STEPS
+from agentflow.cluster.checking import located
 from agentflow.core.control.snapshot import save
 from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId

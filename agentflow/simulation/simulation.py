@@ -24,8 +24,8 @@ from agentflow.check.properties import checked_properties
 from agentflow.check.property_monitor import warn_of_lost_goals
 from agentflow.check.shared_state import warn_of_sharing
 from agentflow.check.step_properties import StepProperty
-from agentflow.cluster.api import ClusterAPI
-from agentflow.cluster.checking import STEPS, ViolationView
+from agentflow.cluster.api import STEPS, ClusterAPI
+from agentflow.cluster.checking import ViolationView
 from agentflow.cluster.handles import Request
 from agentflow.cluster.keyvalue import KeyValueClient
 from agentflow.cluster.suggestions import ARGUMENTS_OF_DELIVER, ARGUMENTS_OF_SIMULATION, OF_SIMULATION

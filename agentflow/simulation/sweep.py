@@ -22,7 +22,7 @@ from agentflow._util.validate import flag, integer
 from agentflow.check import Property, State, Verdict
 from agentflow.check.decisions import checked_decisions
 from agentflow.check.properties import checked_properties
-from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
+from agentflow.core.machine import CRASH_NOTICE
 from agentflow.core.raft.events import LEADER
 from agentflow.core.record import without_messages
 from agentflow.errors import InvalidConfig, InvariantViolated

@@ -14,13 +14,6 @@ stores it in one synced transaction, and only then does the host send the master
 **To read the code**, start with `base`, then `memory` and `sqlite`.
 """
 
-from agentflow.storage.base import Disk as Disk
-from agentflow.storage.base import check_stored as check_stored
-from agentflow.storage.faulty import DiskFault as DiskFault
-from agentflow.storage.faulty import DiskFaults as DiskFaults
-from agentflow.storage.faulty import FaultyDisk as FaultyDisk
-from agentflow.storage.memory import MemoryDisk as MemoryDisk
-from agentflow.storage.sqlite import SqliteDisk as SqliteDisk
+import lazy_loader as _lazy_loader
 
-Fault = DiskFault
-"""The name of `DiskFault` in release 0.4."""
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

@@ -16,8 +16,6 @@ received.
 - `stretches` turns those into the history of a run, and `depths` into that of the queue. Both count with `steps`.
 """
 
-from agentflow.backends.waiting.causes import Cause as Cause
-from agentflow.backends.waiting.causes import Reason as Reason
-from agentflow.backends.waiting.causes import Wait as Wait
-from agentflow.backends.waiting.present import Account as Account
-from agentflow.backends.waiting.stretches import Stretch as Stretch
+import lazy_loader as _lazy_loader
+
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

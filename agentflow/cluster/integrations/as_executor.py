@@ -14,17 +14,16 @@ import contextvars
 import itertools
 import threading
 import time
-import weakref
 from collections import deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from concurrent.futures import Executor, Future
 from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
-from agentflow._util.system.forks import ForkGuard, free_in_children, in_children
+from agentflow._util.system.forks import ForkGuard
+from agentflow.cluster.integrations.open_executors import exiting, register
 from agentflow.cluster.runs import task_output
 from agentflow.cluster.runs.run import progress_of
 from agentflow.cluster.runs.run_manager import RunManager
-from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.streams.call_window import WindowEntry
 from agentflow.cluster.streams.feeder import Batch, Feeder, common_settings
 from agentflow.cluster.submitting.slot_shortage import count_slots
@@ -106,8 +105,7 @@ class ClusterExecutor(Executor):
         self._last_caller: _Caller | None = None
         self._cell = contextvars.Context()
         """The context of the latest submission, in which ipykernel finds the cell for the calls' output."""
-        with _executors_lock:
-            _executors.add(self)
+        register(self)
 
     @property
     def _max_workers(self) -> int:
@@ -143,7 +141,7 @@ class ClusterExecutor(Executor):
         if getattr(fn, "__module__", None) == "dask.local" and name_of(fn) == batch_execute_tasks.__name__:
             fn, args = batch_execute_tasks, (fn, DaskData(*args))
         refuse_lost_writes([Call(fn, args, kwargs)])  # here, since another thread submits it
-        if _exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
+        if exiting.is_set() and not threading.current_thread().is_alive():  # the main thread, in `atexit`
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         future: Future[T] = interrupt_safe_future()
         lend_turn_for(future)
@@ -280,7 +278,7 @@ class ClusterExecutor(Executor):
             if self._thread is not threading.current_thread():  # its start was interrupted
                 return False
             if not (self._admit() or self._feeder.has_news):
-                idle_secs = 0.0 if self._is_awaited or _exiting.is_set() else IDLE_SECS
+                idle_secs = 0.0 if self._is_awaited or exiting.is_set() else IDLE_SECS
                 secs = task_output.POLL_SECS if self._window.count else idle_secs
                 self._condition.wait(POLL_SECS if self._waiting else secs)
             admitted, self._admitted = self._admitted, []
@@ -388,47 +386,3 @@ def _flattened(chunks: Generator[list[T], None, None]) -> Iterator[T]:
         for chunk in map(deque, chunks):
             while chunk:
                 yield chunk.popleft()
-
-
-# --- at the end -------------------------------------------------------------------------------------------
-
-_executors: weakref.WeakSet[ClusterExecutor] = weakref.WeakSet()
-_executors_lock: Final = free_in_children(threading.RLock())
-"""Other threads may create executors while the main thread lists them at exit."""
-_exiting = threading.Event()
-
-in_children(_executors.clear)
-
-
-def count_unfinished(runs: RunManager) -> int:
-    """Return the number of unfinished calls in all executors of a cluster."""
-    return sum(each._count_unfinished() for each in _executors_of(runs))
-
-
-def has_calls(runs: RunManager) -> bool:
-    """Return whether an executor of a cluster is still at work, if only on the callbacks of its last future."""
-    threads = [each._wake() for each in _executors_of(runs)]
-    return any(thread is not None and thread is not threading.current_thread() for thread in threads)
-
-
-def unfinished_runs(runs: RunManager) -> list[RunProgress]:
-    """Return the runs that the executors of a cluster are waiting for."""
-    return [run for each in _executors_of(runs) for run in each._feeder.unfinished_runs()]
-
-
-def _executors_of(runs: RunManager) -> list[ClusterExecutor]:
-    return [each for each in _all_executors() if each._runs is runs]
-
-
-def _all_executors() -> list[ClusterExecutor]:
-    with _executors_lock:
-        return list(_executors)
-
-
-def finish_executors() -> None:
-    """Wait for the calls of all executors, because the program ends. As with the standard ones, an exception does not prevent that."""
-    _exiting.set()
-    # A call or a callback may submit more work to another executor.
-    while threads := [thread for each in _all_executors() if (thread := each._wake()) and thread.is_alive()]:
-        for thread in threads:
-            thread.join()

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
 from types import FunctionType
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
@@ -112,8 +112,10 @@ from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
-from agentflow.observe.tables.rows import Source
 from agentflow.serialization.memo_tokens import cleared_here
+
+if TYPE_CHECKING:
+    from agentflow.observe.tables.rows import Source
 
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""

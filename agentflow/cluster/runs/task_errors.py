@@ -6,8 +6,6 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol
 
 from agentflow._util.text import short_repr
-from agentflow.agents.consumer import current_agent
-from agentflow.cluster.runs.process_errors import process_note
 from agentflow.cluster.runs.root_causes import recorded_root
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.commands import ErrorReport
@@ -23,9 +21,7 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised, error_from_report
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import variable_of, with_cell_names
-from agentflow.observe.passed_batch_size import passed_batch_size
-from agentflow.observe.status.descriptions import Descriptions
-from agentflow.serialization.own_type import with_own_type
+from agentflow.runtime.loops import current_agent
 
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
@@ -58,6 +54,8 @@ class TaskErrors:
         first_item: int | None = None,
         root_of: Callable[[RunProgress, int], int] = recorded_root,
     ) -> None:
+        from agentflow.observe.status.descriptions import Descriptions
+
         self._source = source
         self._run = run
         self._first_item = first_item
@@ -93,6 +91,10 @@ class TaskErrors:
 
     def of_failed(self, at: int) -> TaskFailed:
         """Return the error of a failed task, with a traceback that leads into the user's function."""
+        from agentflow.cluster.runs.process_errors import process_note
+        from agentflow.observe.passed_batch_size import passed_batch_size
+        from agentflow.serialization.own_type import with_own_type
+
         run = self._run
         failure = run.errors.get(at) or _UNKNOWN_FAILURE
         report, raised = failure.report, self._source.error_of(failure.attempt)
@@ -201,6 +203,8 @@ class TaskErrors:
 
 def _in_place_of(earlier: TaskFailed, error: TaskFailed | UpstreamFailed) -> TaskFailed:
     """Return `error` with the class of an earlier failure, whose notes and traceback move to it to be shown last."""
+    from agentflow.serialization.own_type import with_own_type
+
     made = with_own_type(error, earlier)
     for note in vars(earlier).pop("__notes__", ()):
         made.add_note(note)

@@ -25,7 +25,7 @@ from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import PRINTED_CHARS, Printed, Progress
 from agentflow.ids import AttemptId, RunId
 from agentflow.introspection.cells import is_notebook, variable_of
-from agentflow.observe.status.clusters import within
+from agentflow.runtime.wait import within
 from agentflow.task_output.captured_output import SharedCapture, capturing, render_carriage_returns, unseen
 from agentflow.task_output.log_records import without_handled_records
 from agentflow.task_output.task_warnings import without_warnings

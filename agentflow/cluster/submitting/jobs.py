@@ -6,7 +6,6 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from agentflow._util.text import short_repr
-from agentflow.cluster.dataframes.apply import apply_flow
 from agentflow.cluster.runs.run import Run
 from agentflow.cluster.submitting.submit import (
     Spread,
@@ -62,6 +61,8 @@ def job_of_starmap(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
 
 def job_of_apply(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
     """Return the job of `apply`."""
+    from agentflow.cluster.dataframes.apply import apply_flow
+
     is_frame = is_a(rows, "pandas", "DataFrame") or is_a(rows, "polars", "DataFrame")
     columns = rows.columns if is_frame else ()
     own, chunksize, returns_exceptions = _pop_map_options(fn, words, columns)

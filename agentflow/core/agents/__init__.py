@@ -18,10 +18,6 @@ Other modules: `handle_messages` (the messages between a handle and its machine)
 masters relay between client processes), and `audit` (the stages of each message, read from the trace).
 """
 
-from agentflow.core.agents.dead_letters import DeadLetter as DeadLetter
-from agentflow.core.agents.directory import Directory as Directory
-from agentflow.core.agents.machine import AgentConfig as AgentConfig
-from agentflow.core.agents.machine import AgentMachine as AgentMachine
-from agentflow.core.agents.machine import AgentStats as AgentStats
-from agentflow.core.agents.messages import AgentMessage as AgentMessage
-from agentflow.core.agents.messages import MessageType as MessageType
+import lazy_loader as _lazy_loader
+
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

@@ -6,6 +6,7 @@ them. These classes appear in trace records, so their names and fields are fixed
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any, TypeAlias
 
 import msgspec
@@ -36,6 +37,8 @@ class Post(msgspec.Struct, frozen=True, gc=False, tag=True):
     targets: tuple[NodeId, ...]
     subject: str = ""
     correlation_id: str | None = None
+
+    _large_fields = attrgetter("content", "draft.content")  # for `runtime.trace_sizes`
 
 
 class Refuse(msgspec.Struct, frozen=True, tag=True):

@@ -7,6 +7,7 @@ Invariant: the host, not the message, determines the sender. The sender's state 
 from __future__ import annotations
 
 from enum import StrEnum
+from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
@@ -114,6 +115,8 @@ class AgentMessage(msgspec.Struct, frozen=True, gc=False):
     part: int = 0
     more: bool = False
     tracestate: str = ""
+
+    _large_fields = attrgetter("content", "subject")  # for `runtime.trace_sizes`
 
     @property
     def conversation(self) -> str:

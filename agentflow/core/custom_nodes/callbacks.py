@@ -334,6 +334,10 @@ class CallbackMachine:
 
     # --- dispatch ---------------------------------------------------------------------------------
 
+    def due_names(self, now: float) -> str:
+        """Return the names of the timers that are due, for the trace."""
+        return ", ".join(str(name) for _, name in self.due(now))
+
     def due(self, now: float) -> list[tuple[float, str]]:
         """Return `(due time, name)` for each timer that has expired, in firing order."""
         return sorted(

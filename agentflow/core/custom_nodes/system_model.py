@@ -29,7 +29,7 @@ from agentflow.core.custom_nodes.callbacks import SIGNATURES, Build, CallbackMac
 from agentflow.core.custom_nodes.context import Context, plain_copy
 from agentflow.core.custom_nodes.stable import Stable
 from agentflow.core.custom_nodes.topology import Topology, neighbours
-from agentflow.core.machine import Answer, Effect, Event, Note, Received, Send
+from agentflow.core.machine import CRASH_NOTICE, Answer, Effect, Event, Note, Received, Send
 from agentflow.errors import InvalidConfig
 from agentflow.ids import NodeId
 from agentflow.introspection.late_annotations import signature_of
@@ -39,9 +39,6 @@ TWIN: Final = "'"
 
 ROUNDS_MAX: Final = 10_000
 """The highest number of rounds. A simulation in a search runs through all of them, whatever its time limit."""
-
-CRASH_NOTICE: Final = "crash notice"
-"""The type of the failure detector's messages, which have no other field. No handler can have this name."""
 
 _ON_ROUND: Final = "on_round(self, number, inbox, ctx)"
 

@@ -8,6 +8,7 @@ without a copy.
 from __future__ import annotations
 
 from enum import IntEnum, StrEnum
+from operator import attrgetter
 
 import msgspec
 
@@ -113,6 +114,8 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     responses: tuple[Message, ...] = ()
     commit_term: Term = 0
     """In vote requests and responses, the term of the entry at `commit`."""
+
+    _large_fields = attrgetter("entries", "snapshot")  # for `runtime.trace_sizes`
 
 
 class Write(msgspec.Struct, frozen=True, gc=False):

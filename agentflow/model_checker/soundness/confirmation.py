@@ -8,7 +8,7 @@ from __future__ import annotations
 from agentflow.check.properties import complaint_of
 from agentflow.check.shared_state import SHARING
 from agentflow.check.step_properties import StepProperty
-from agentflow.core.custom_nodes.system_model import CRASH_NOTICE
+from agentflow.core.machine import CRASH_NOTICE
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.model_checker.counterexample import Diverged
 from agentflow.model_checker.invariants import DEADLOCK, GOAL

@@ -28,7 +28,7 @@ from agentflow.notebook.live.runs.run_rows import (
 )
 from agentflow.notebook.live.scene import Action, ClusterReading, Scene, number, short, without, word, words
 from agentflow.notebook.pictures.panel import MAX_UNGROUPED, describe_no_runs
-from agentflow.observe.status import ClusterStatus, MasterStatus, Reign, RunSummary, WorkerStatus
+from agentflow.observe.status import ClusterStatus, MasterStatus, RunSummary, WorkerStatus
 from agentflow.observe.status.election_log import ElectionLog
 from agentflow.observe.status.message_labels import brief
 from agentflow.observe.status.slots import (
@@ -40,7 +40,7 @@ from agentflow.observe.status.slots import (
 )
 from agentflow.observe.status.statuses import shared_memory_bytes
 from agentflow.observe.status.work import Throughput, describe_unlisted
-from agentflow.observe.tables.elections import leaderless
+from agentflow.observe.tables.elections import Reign, leaderless
 
 REIGNS: Final = 8
 WORKERS: Final = 60

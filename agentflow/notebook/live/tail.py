@@ -19,11 +19,11 @@ from agentflow.core.nodes.messages import Orders
 from agentflow.core.raft.events import RoleChanged, VoteCounted
 from agentflow.core.record import Record
 from agentflow.notebook.pictures.queue_chart import latest_stretch, thinned
-from agentflow.observe.status import QueuePoint, Reign, RunSummary, queue_of, reigns_of
+from agentflow.observe.status import QueuePoint, RunSummary, queue_of
 from agentflow.observe.status.election_log import ElectionLog
 from agentflow.observe.status.milestones import WORDS, Milestone, milestones
 from agentflow.observe.status.traffic import Traffic
-from agentflow.observe.tables.elections import candidacies
+from agentflow.observe.tables.elections import Reign, candidacies, reigns_of
 from agentflow.runtime.trace import Trace
 from agentflow.simulation.story import MANUAL_KINDS
 

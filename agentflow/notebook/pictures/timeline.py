@@ -11,8 +11,9 @@ from agentflow.notebook.pictures.labels import Label, placed
 from agentflow.notebook.pictures.marks import mark, vacancy
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import term_class
-from agentflow.observe.status import Candidacy, ClusterStatus, Reign
+from agentflow.observe.status import ClusterStatus
 from agentflow.observe.status.milestones import WORDS
+from agentflow.observe.tables.elections import Candidacy, Reign
 
 MAX_TERMS: Final = 10
 MAX_CANDIDATES: Final = 12

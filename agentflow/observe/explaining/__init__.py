@@ -9,14 +9,6 @@ Invariant: an explanation is computed from the state that the scheduler and Raft
 Every cause in `CAUSES` is produced by a test, and no other cause is reported.
 """
 
-from agentflow.observe.explaining.cluster_health import diagnose as diagnose
-from agentflow.observe.explaining.findings import CAUSES as CAUSES
-from agentflow.observe.explaining.findings import Explanation as Explanation
-from agentflow.observe.explaining.findings import Finding as Finding
-from agentflow.observe.explaining.messages import arrivals as arrivals
-from agentflow.observe.explaining.messages import explain_message as explain_message
-from agentflow.observe.explaining.snapshot import ClusterSnapshot as ClusterSnapshot
-from agentflow.observe.explaining.snapshot import Machines as Machines
-from agentflow.observe.explaining.tasks import explain_task as explain_task
-from agentflow.observe.explaining.tasks import first_left as first_left
-from agentflow.observe.explaining.tasks import locks_of as locks_of
+import lazy_loader as _lazy_loader
+
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

@@ -15,23 +15,6 @@ events, and `field_selector` reads the field that the user chose to show. `traff
 Invariant: a status is read in one iteration of the loop and is immutable. Drawing it never queries the cluster.
 """
 
-from agentflow.observe.status.clusters import LOG_TAIL as LOG_TAIL
-from agentflow.observe.status.clusters import PATIENCE_SECS as PATIENCE_SECS
-from agentflow.observe.status.clusters import cluster_status as cluster_status
-from agentflow.observe.status.clusters import parts_of as parts_of
-from agentflow.observe.status.clusters import published as published
-from agentflow.observe.status.clusters import queue_of as queue_of
-from agentflow.observe.status.clusters import within as within
-from agentflow.observe.status.run_time.timeline import critical_of as critical_of
-from agentflow.observe.status.runs import published_run as published_run
-from agentflow.observe.status.runs import run_status as run_status
-from agentflow.observe.status.statuses import AttemptStatus as AttemptStatus
-from agentflow.observe.status.statuses import ClusterStatus as ClusterStatus
-from agentflow.observe.status.statuses import MasterStatus as MasterStatus
-from agentflow.observe.status.statuses import QueuePoint as QueuePoint
-from agentflow.observe.status.statuses import RunStatus as RunStatus
-from agentflow.observe.status.statuses import RunSummary as RunSummary
-from agentflow.observe.status.statuses import WorkerStatus as WorkerStatus
-from agentflow.observe.tables.elections import Candidacy as Candidacy
-from agentflow.observe.tables.elections import Reign as Reign
-from agentflow.observe.tables.elections import reigns_of as reigns_of
+import lazy_loader as _lazy_loader
+
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)

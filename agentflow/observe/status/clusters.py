@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import math
-import threading
 import weakref
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations, compress
 from typing import Any, Final, TypeVar
 
@@ -35,6 +34,7 @@ from agentflow.observe.status.statuses import (
 from agentflow.observe.tables.elections import candidacies, reigns_of
 from agentflow.observe.tables.rows import standing_of
 from agentflow.observe.waits import account_of
+from agentflow.runtime.wait import within
 
 _T = TypeVar("_T")
 
@@ -47,7 +47,6 @@ PATIENCE_SECS: Final = 1.0
 ALERT_STALL_SECS: Final = 3.0
 """A shorter stall of the kernel is left to `diagnose()`."""
 
-_SLICE_SECS: Final = 0.1
 
 _IS_UNFINISHED: Final = bytes(code not in SETTLED for code in range(256))
 
@@ -91,29 +90,6 @@ def published(backend: BackendView, patience: float = PATIENCE_SECS) -> ClusterS
         return msgspec.structs.replace(last, stale=True)
     _last[backend] = status
     return status
-
-
-def within(seconds: float, fn: Callable[[], _T]) -> _T | None:
-    """Call `fn` in a thread and return its result, or None if it times out."""
-    found: list[_T] = []
-    errors: list[Exception] = []
-
-    def look() -> None:
-        try:
-            found.append(fn())
-        except Exception as error:
-            errors.append(error)
-
-    reader = threading.Thread(target=look, name="agentflow-status", daemon=True)
-    reader.start()
-    # A full garbage collection stops every thread, on a busy machine for over a second. It then uses up one slice,
-    # and not the whole timeout, which would make a healthy cluster look unresponsive.
-    slices = max(1, round(seconds / _SLICE_SECS))
-    for _ in range(slices):
-        reader.join(seconds / slices)
-    if errors:
-        raise errors[0]
-    return found[0] if found else None
 
 
 def parts_of(backend: BackendView) -> dict[str, Any]:

@@ -17,9 +17,9 @@ from agentflow.core.policy import AGEING_PER_SECOND, entry_score
 from agentflow.core.scheduling import WorkerRegistry
 from agentflow.core.scheduling.queue import TaskQueue, waiting_times
 from agentflow.errors import AgentflowError
-from agentflow.observe.status.clusters import within
 from agentflow.observe.status.statuses import MasterStatus, QueuePoint, WorkerStatus
 from agentflow.observe.tables.rows import Source
+from agentflow.runtime.wait import within
 
 HISTORY: Final = 8
 """How many recent messages an agent's card lists."""

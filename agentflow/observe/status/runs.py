@@ -12,7 +12,7 @@ from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
-from agentflow.observe.status.clusters import PATIENCE_SECS, last_seen_at, within
+from agentflow.observe.status.clusters import PATIENCE_SECS, last_seen_at
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names, recorded_functions
@@ -25,6 +25,7 @@ from agentflow.observe.status.run_time.verdict import explained
 from agentflow.observe.status.stale_results import stale_advice, stale_note
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 from agentflow.observe.tables.rows import final_output
+from agentflow.runtime.wait import within
 from agentflow.task_output.live_output import LiveOutput
 
 RELEASED: Final = "the masters have released this run"

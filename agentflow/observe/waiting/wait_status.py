@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_right
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from agentflow._util.text import plural
 from agentflow.core.control.runs import SETTLED, StateCode
-from agentflow.observe.explaining.failed_attempts import FailedAttempts
+
+if TYPE_CHECKING:
+    from agentflow.observe.explaining.failed_attempts import FailedAttempts
 
 
 class WaitStatus(msgspec.Struct, frozen=True):
@@ -32,7 +34,7 @@ class WaitStatus(msgspec.Struct, frozen=True):
     unit: str = "task"
     has_total: bool = True
     option: str = ""
-    failed: FailedAttempts = FailedAttempts()
+    failed: FailedAttempts | None = None
     paused_s: float | None = None
 
     @property
@@ -43,7 +45,7 @@ class WaitStatus(msgspec.Struct, frozen=True):
     @property
     def remark(self) -> str:
         """The error of a run that is being refused; for any other, the advice if there is some."""
-        if self.failed.is_refused:
+        if self.failed and self.failed.is_refused:
             return "" if self.over else self.failed.error
         return f"{self.option} could at least halve the time" if self.option else ""
 
@@ -78,7 +80,7 @@ def progress_text(status: WaitStatus) -> str:
         StateCode.SKIPPED: "skipped",
     }
     parts += [f"{status.counts[state]:,} {word}" for state, word in words.items() if status.counts[state]]
-    if status.failed.total and not (status.over or status.why):
+    if status.failed and status.failed.total and not (status.over or status.why):
         # Of a job of several runs, only the one that it waits for is read.
         at_least = "" if status.unit == "task" else "at least "
         parts.append(f"{at_least}{plural(status.failed.total, 'attempt')} failed")

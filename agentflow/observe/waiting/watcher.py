@@ -11,22 +11,21 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from types import TracebackType
-from typing import Any, Final, NamedTuple, Protocol, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self
 
 from agentflow._util.views import find
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.execution.worker.slot_lending import is_in_task
 from agentflow.introspection.cells import current_kernel
-from agentflow.observe.diagnosis import diagnose_run
-from agentflow.observe.explaining.failed_attempts import FailedAttempts, failed_attempts
-from agentflow.observe.status.clusters import within
 from agentflow.observe.status.run_facts import RunFacts
-from agentflow.observe.status.run_time.standstill import Standstill, allows_estimate, standstill_of
-from agentflow.observe.waiting.advice import halving_option
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
 from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
-from agentflow.runtime.wait import Waitable
+from agentflow.runtime.wait import Waitable, within
+
+if TYPE_CHECKING:
+    from agentflow.observe.explaining.failed_attempts import FailedAttempts
+    from agentflow.observe.status.run_time.standstill import Standstill
 
 FIRST_LOOK_SECS: Final = 0.5
 """A shorter wait shows nothing."""
@@ -98,7 +97,7 @@ class Watcher:
         self._why, self._asked = "", 0.0
         self._option = ""
         self._standstill: Standstill | None = None
-        self._failed = FailedAttempts()
+        self._failed: FailedAttempts | None = None
         self._paused_s: float | None = None
         self._allows_estimate = True
         """As of the latest poll that the loop has answered."""
@@ -201,7 +200,7 @@ class Watcher:
         if ended != self._ended or is_running or self._paused_s is not None:
             self._ended, self._moved, self._why = ended, now, ""
         elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run.backend.moves_time:
-            self._why = within(PATIENCE_SECS, lambda: str(diagnose_run(run.backend, run.id))) or ""
+            self._why = within(PATIENCE_SECS, self._diagnose) or ""
             self._asked = now
         if self._advice_due and now - self._began >= self._advice_due[0] and not over:
             del self._advice_due[0]
@@ -224,28 +223,44 @@ class Watcher:
             paused_s=self._paused_s,
         )
 
+    # The next three methods run under `within`, so that their imports cannot delay the wait.
+
+    def _diagnose(self) -> str:
+        from agentflow.observe.diagnosis import diagnose_run
+
+        return str(diagnose_run(self._run.backend, self._run.id))
+
     def _find_option(self) -> None:
+        from agentflow.observe.waiting.advice import halving_option
+
         self._option = halving_option(self._run, time.monotonic() - self._began)
 
     def _poll(self) -> tuple[int, ...] | None:
         """Note what stops the run, and return the masters' counts at the same instant."""
+        from agentflow.observe.explaining.failed_attempts import failed_attempts
+        from agentflow.observe.status.run_time.standstill import allows_estimate, standstill_of
+
         run = self._run
-        self._standstill = standstill_of(run.backend, run.id)
-        self._allows_estimate = allows_estimate(run.backend, run.id, self._standstill)
-        plane = run.backend.plane()
-        if (state := plane.runs.get(run.id)) is not None:
-            self._failed = failed_attempts(state)
-            self._paused_s = _pause_left(plane, state, run.backend.now)
-        return run.backend.task_counts(run.id)
+
+        def read() -> tuple[int, ...] | None:
+            self._standstill = standstill_of(run.backend, run.id)
+            self._allows_estimate = allows_estimate(run.backend, run.id, self._standstill)
+            plane = run.backend.plane()
+            if (state := plane.runs.get(run.id)) is not None:
+                self._failed = failed_attempts(state)
+                self._paused_s = _pause_left(plane, state, run.backend.now)
+            return run.backend.task_counts(run.id)
+
+        return run.backend.read(read)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
         """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""
         run, backend = self._run, self._run.backend
         known: Sequence[int] | None = None
         if backend.moves_time:
-            known = backend.read(self._poll)
+            known = self._poll()
         elif not ended:
-            known = within(PATIENCE_SECS, lambda: backend.read(self._poll))
+            known = within(PATIENCE_SECS, self._poll)
         told = run.counts
         counts, left = [0] * len(StateCode), told["unsettled"]
         for state in StateCode:

@@ -8,11 +8,9 @@ from agentflow.core.scheduling import Workflow
 from agentflow.notebook.graph_layout import warm
 from agentflow.observe.status import (
     AttemptStatus,
-    Candidacy,
     ClusterStatus,
     MasterStatus,
     QueuePoint,
-    Reign,
     RunStatus,
     RunSummary,
     WorkerStatus,
@@ -20,6 +18,7 @@ from agentflow.observe.status import (
 )
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names
+from agentflow.observe.tables.elections import Candidacy, Reign
 
 warm().join()  # before the first test begins: compiling outlives a single one
 

@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 
 from agentflow.notebook.pictures import panel, queue_chart, svg, theme
 from agentflow.notebook.pictures.runs import run
-from agentflow.observe.status import ClusterStatus, MasterStatus, QueuePoint, Reign, WorkerStatus
+from agentflow.observe.status import ClusterStatus, MasterStatus, QueuePoint, WorkerStatus
 from agentflow.observe.status.milestones import Milestone
+from agentflow.observe.tables.elections import Reign
 
 CLUSTER_PICTURES = {
     "panel": panel.cluster_svg,

@@ -14,14 +14,8 @@ from agentflow.cluster.api import backend_of
 from agentflow.cluster.runs.run import progress_of
 from agentflow.core.raft.events import Role, RoleChanged
 from agentflow.core.record import Record
-from agentflow.observe.status import (
-    cluster_status,
-    critical_of,
-    published,
-    published_run,
-    reigns_of,
-    run_status,
-)
+from agentflow.observe.status import cluster_status, critical_of, published, published_run, run_status
+from agentflow.observe.tables.elections import reigns_of
 
 
 class Page(HTMLParser):

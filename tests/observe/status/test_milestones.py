@@ -3,9 +3,8 @@
 import pytest
 
 import agentflow as af
-from agentflow.observe.status import Reign, reigns_of
 from agentflow.observe.status.milestones import milestones
-from agentflow.observe.tables.elections import leaderless
+from agentflow.observe.tables.elections import Reign, leaderless, reigns_of
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,10 @@
+from .base import CallOutcome as CallOutcome
+from .base import InlineRunner as InlineRunner
+from .base import Runner as Runner
+from .base import perform as perform
+from .choose import ExecutorSpec as ExecutorSpec
+from .choose import runner_for as runner_for
+from .engines import RayExecutor as RayExecutor
+from .futures import ExecutorRunner as ExecutorRunner
+from .processes import ProcessRunner as ProcessRunner
+from .threads import ThreadRunner as ThreadRunner

@@ -1,0 +1,11 @@
+from .cluster_health import diagnose as diagnose
+from .findings import CAUSES as CAUSES
+from .findings import Explanation as Explanation
+from .findings import Finding as Finding
+from .messages import arrivals as arrivals
+from .messages import explain_message as explain_message
+from .snapshot import ClusterSnapshot as ClusterSnapshot
+from .snapshot import Machines as Machines
+from .tasks import explain_task as explain_task
+from .tasks import first_left as first_left
+from .tasks import locks_of as locks_of

@@ -1,0 +1,16 @@
+from .clusters import LOG_TAIL as LOG_TAIL
+from .clusters import PATIENCE_SECS as PATIENCE_SECS
+from .clusters import cluster_status as cluster_status
+from .clusters import parts_of as parts_of
+from .clusters import published as published
+from .clusters import queue_of as queue_of
+from .run_time.timeline import critical_of as critical_of
+from .runs import published_run as published_run
+from .runs import run_status as run_status
+from .statuses import AttemptStatus as AttemptStatus
+from .statuses import ClusterStatus as ClusterStatus
+from .statuses import MasterStatus as MasterStatus
+from .statuses import QueuePoint as QueuePoint
+from .statuses import RunStatus as RunStatus
+from .statuses import RunSummary as RunSummary
+from .statuses import WorkerStatus as WorkerStatus
