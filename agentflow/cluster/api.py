@@ -25,7 +25,6 @@ from agentflow.cluster.runs.like_futures import went_to_function
 from agentflow.cluster.runs.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.cluster.submitting.jobs import Job, job_of_apply, job_of_map, job_of_starmap, job_of_submit
-from agentflow.cluster.submitting.pending_run import PendingRun
 from agentflow.cluster.submitting.submit import yield_to_function
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.control.commands import KeySet
@@ -44,7 +43,6 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import order_here
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
-from agentflow.locks.checks import checked_key
 from agentflow.locks.suggestions import ARGUMENTS_OF_CLUSTER_LOCK
 from agentflow.runtime.loops import current_agent
 from agentflow.runtime.ports import load
@@ -121,7 +119,11 @@ class ClusterAPI(Watchable, SuggestsNames):
             caller.expects_no_error = went_to_function(words)
             return run
 
-        return cast("Run", PendingRun(submit)) if self._backend.must_await else submit()
+        if not self._backend.must_await:
+            return submit()
+        from agentflow.cluster.submitting.pending_run import PendingRun
+
+        return cast("Run", PendingRun(submit))
 
     # These get only the keywords that were passed: an omitted option must not clash with a parameter of the function.
 
@@ -612,6 +614,8 @@ class ClusterAPI(Watchable, SuggestsNames):
         >>> sim.run_for(10).force_release("etl", "it hangs"), sim.force_release("etl")
         (True, False)
         """
+        from agentflow.locks.checks import checked_key
+
         self._backend.check_open()
         if not isinstance(reason, str | None):
             raise InvalidConfig(f"reason must be a string, not {reason!r}", field="reason", value=reason)

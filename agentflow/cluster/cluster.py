@@ -27,7 +27,6 @@ from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.backends.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.backends.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
 from agentflow.cluster.api import STEPS, ClusterAPI
-from agentflow.cluster.cache import Cache, cache_of, flow_meant, outdated_frame
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.retention import (
     KEPT_BYTES,
@@ -65,6 +64,7 @@ if TYPE_CHECKING:
     import pandas as pd
 
     from agentflow.check import Verdict
+    from agentflow.cluster.cache import Cache
     from agentflow.cluster.integrations.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
@@ -225,7 +225,11 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         if max_workers is not None:
             workers, max_tasks = 1, _checked_max_workers(max_workers, workers, max_tasks)
         setup = initializer_of(initializer, initargs)
-        opened = cache_of(cache)
+        opened = None
+        if cache is not None:
+            from agentflow.cluster.cache import cache_of
+
+            opened = cache_of(cache)
         limits = checked_limit("keep_bytes", keep_bytes), checked_limit("keep_runs", keep_runs)
         common: dict[str, Any] = {
             "masters": masters,
@@ -361,6 +365,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         0  round             the argument `number` changed     True
         1    str  it runs if the result of 'round' changes    False
         """
+        from agentflow.cluster.cache import flow_meant, outdated_frame
+
         flow = flow_meant(self, flow, args, options)
         if self.cache is None:
             raise InvalidConfig(

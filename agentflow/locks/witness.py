@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from agentflow.core.leases import Holder, LeaseChange, LeaseEvent
-from agentflow.locks.info import LockInfo
+
+if TYPE_CHECKING:
+    from agentflow.locks.info import LockInfo
 
 
 class Witness(NamedTuple):

@@ -10,7 +10,6 @@ from typing import Final
 from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.core.nodes.messages import Failing, Progress
 from agentflow.ids import RunId
-from agentflow.observe.explaining.findings import format_error, with_full_stop
 
 FAILED_CALLS: Final = 8
 """If three calls in ten fail by chance, one job in 15,000 begins with so many failures."""
@@ -57,6 +56,8 @@ def _are_alike(one: Failing, other: Failing) -> bool:
 
 
 def _warning(failing: Failing, calls: int) -> str:
+    from agentflow.observe.explaining.findings import format_error, with_full_stop
+
     return (
         f"{failing.function}() has not succeeded yet, and {calls:,} calls have failed with "
         f"{with_full_stop(format_error(failing.error))} The tasks go on, because of retries=. If the error will not "
