@@ -31,7 +31,8 @@ def __getattr__(name: str) -> object:
         instead = _importlib.import_module("agentflow._util.suggestions").OF_PACKAGE.get(name)
         advice = f"; use {instead}" if instead else ""
         raise AttributeError(f"module 'agentflow' has no attribute {name!r}{advice}")
-    value = globals()[name] = _load(name)
+    with _importlib.import_module("agentflow._util.system.garbage").bulk_imports():
+        value = globals()[name] = _load(name)
     return value
 
 

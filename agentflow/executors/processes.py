@@ -20,7 +20,7 @@ import sys
 import threading
 import time
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
 from typing import Any, NamedTuple
@@ -115,6 +115,8 @@ class ProcessRunner:
     setup : callable or None
         `setup(run)` returns a picklable function that a process calls before it unpickles a call. `run` is None if it is
         not known, or if other calls are running in the process.
+    preload : sequence of str
+        The modules of agentflow that every call needs. A process imports them faster at its start than while it unpickles.
 
     Notes
     -----
@@ -139,6 +141,7 @@ class ProcessRunner:
         self.name = name
         self.slots = slots
         self.setup: Callable[[str | None], Callable[[], None]] | None = None
+        self.preload: Sequence[str] = ()
         self._capture = capture
         self._processes = processes or slots
         # Each slot has a thread that packs, waits and unpacks, so that large values do not delay other calls.
@@ -427,7 +430,7 @@ class ProcessRunner:
 
     def _new_process(self, environment: object) -> WorkerProcess:
         close_at_exit()
-        process = WorkerProcess(self._processes, environment)
+        process = WorkerProcess(self._processes, environment, self.preload)
         with self._lock:
             self._started.add(process)
         return process

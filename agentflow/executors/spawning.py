@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import importlib
 import multiprocessing.context
 import os
 import signal
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from types import ModuleType
 from typing import Any, Final, cast
 
 from agentflow._util.system import cgroups
+from agentflow._util.system.garbage import bulk_imports
 
 THREAD_VARIABLES: Final = (
     "OMP_NUM_THREADS",
@@ -57,6 +59,16 @@ def loky_process() -> Any:
         return backend.process.LokyProcess
     except AttributeError:  # the public way comes second, because that start method may be joblib's
         return backend.get_context("loky").Process
+
+
+def start_worker(preload: Sequence[str], *args: Any) -> None:
+    """Import what a new process needs, and run `worker_process.serve(*args)` in it."""
+    with bulk_imports():
+        from agentflow.executors.worker_process import serve
+
+        for module in preload:
+            importlib.import_module(module)
+    serve(*args)
 
 
 def thread_limits(processes: int) -> dict[str, str]:

@@ -20,7 +20,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from multiprocessing.connection import Connection, wait
 from typing import Any, Final
 
@@ -33,7 +33,13 @@ from agentflow.executors.leaks import detector
 from agentflow.executors.nested_processes import globals_in_main, set_start_method
 from agentflow.executors.remote import Packed, pack_outcome, run_captured
 from agentflow.executors.run_folder import RUN_FOLDER
-from agentflow.executors.spawning import loky_process, sigint_blocked, thread_limits, unblock_sigint
+from agentflow.executors.spawning import (
+    loky_process,
+    sigint_blocked,
+    start_worker,
+    thread_limits,
+    unblock_sigint,
+)
 from agentflow.executors.threads import end_child
 from agentflow.executors.variables import Changes, changes_between, follow_variables, variables_here
 from agentflow.serialization.pickling import dumps, unpack_call
@@ -67,6 +73,8 @@ class WorkerProcess:
         The number of worker processes that share the machine's cores.
     environment : object
         The state that it inherited, which its owner compares to find outdated processes.
+    preload : sequence of str
+        The modules that it imports as it starts.
 
     Attributes
     ----------
@@ -74,7 +82,7 @@ class WorkerProcess:
         How much it has grown, once that is so much that it should be replaced.
     """
 
-    def __init__(self, processes: int, environment: object) -> None:
+    def __init__(self, processes: int, environment: object, preload: Sequence[str]) -> None:
         self.environment = environment
         self.leaked_bytes = 0
         self._is_ready = False
@@ -86,8 +94,8 @@ class WorkerProcess:
         method = multiprocessing.get_start_method(allow_none=True)
         self._mark = janitor.new_mark()
         self._process = loky_process()(
-            target=_serve,
-            args=(child_end, asked_end, method, self._mark),
+            target=start_worker,
+            args=(preload, child_end, asked_end, method, self._mark),
             name="agentflow-worker",
             env=thread_limits(processes),
         )
@@ -275,13 +283,14 @@ def _send(kind: int, body: bytes) -> None:
         _Program.connection.send_bytes(bytes([kind]) + body)
 
 
-def _serve(connection: Connection, questions: Connection, start_method: str | None, mark: int) -> None:
+def serve(connection: Connection, questions: Connection, start_method: str | None, mark: int) -> None:
+    """Run the calls that the program sends, until it ends."""
     janitor.carry_mark(mark)
     set_start_method(start_method)
     # Once it has freed a block of this size, glibc keeps the buffers of one call for the next, instead of returning them to
     # the system and faulting them in again; see M_MMAP_THRESHOLD in mallopt(3).
     bytes(1 << 23)
-    FOR_TASKS.hold(_serve)  # also after a task has closed a cluster of its own
+    FOR_TASKS.hold(serve)  # also after a task has closed a cluster of its own
     # Jupyter sends an interrupt to the kernel's whole process group.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     unblock_sigint()

@@ -81,6 +81,24 @@ def gc_paused() -> Iterator[None]:
 
 
 @contextmanager
+def bulk_imports() -> Iterator[None]:
+    """Spare the collector the objects that a block of our own imports creates. They are many, and are never garbage.
+
+    They go straight to the oldest generation. The collector's settings and the program's frozen objects stay as they are.
+    """
+    is_automatic = gc.isenabled() and gc.get_threshold()[0] > 0
+    if not is_automatic or gc.get_freeze_count():
+        yield
+        return
+    gc.collect(1)  # or the program's recent garbage would move too, and stay until a full collection
+    with gc_paused():
+        yield
+        # Unlike a collection, this moves the objects without visiting them.
+        gc.freeze()
+        gc.unfreeze()
+
+
+@contextmanager
 def gc_kept_paused() -> Iterator[None]:
     """Pause automatic garbage collection for the whole of a brief block. Other threads wait to end their own pauses.
 
