@@ -1,8 +1,4 @@
-from .agents import AgentCommunication as AgentCommunication
-from .agents import AgentMessage as AgentMessage
-from .agents import AgentStats as AgentStats
-from .agents import DeadLetter as DeadLetter
-from .agents import MessageType as MessageType
+from .agents.agent import AgentCommunication as AgentCommunication
 from .backends.checks import EvenMasters as EvenMasters
 from .backends.realtime_backend import LeftRunning as LeftRunning
 from .check.linearizable import check_linearizable as check_linearizable
@@ -22,6 +18,10 @@ from .cluster.raftnode import VoteRequest as VoteRequest
 from .cluster.raftnode import VoteResponse as VoteResponse
 from .cluster.runs.completion import as_completed as as_completed
 from .cluster.runs.run import Run as Run
+from .core.agents import AgentMessage as AgentMessage
+from .core.agents import AgentStats as AgentStats
+from .core.agents import DeadLetter as DeadLetter
+from .core.agents import MessageType as MessageType
 from .core.raft import RaftConfig as RaftConfig
 from .core.raft import RaftStatus as RaftStatus
 from .core.scheduling import Backoff as Backoff

@@ -17,9 +17,3 @@ The package `proxies` lets tasks in other processes use an agent. It has its own
 
 Three modules read the trace: `frames` makes tables, `audit` writes a SQLite file, and `mail_facts` feeds the checker.
 """
-
-from agentflow.agents.agent import AgentCommunication as AgentCommunication
-from agentflow.core.agents import AgentMessage as AgentMessage
-from agentflow.core.agents import AgentStats as AgentStats
-from agentflow.core.agents import DeadLetter as DeadLetter
-from agentflow.core.agents import MessageType as MessageType

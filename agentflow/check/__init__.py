@@ -42,91 +42,19 @@ User-defined properties are declared in `properties.py` and evaluated by `proper
 `property_results.py` interprets their return values. `shared_state.py` detects custom nodes that share memory.
 """
 
-from agentflow.check.custom_nodes import judge_addresses, judge_links, judge_running
-from agentflow.check.histories.history import Failed, History, Invoked, Operation, Returned, Uncertain
-from agentflow.check.histories.models import ANY, KeyValue, Model, Register
-from agentflow.check.linearizable import check_linearizable, linearizable
-from agentflow.check.masters.judge import Judge, Panel
-from agentflow.check.masters.masters_tables import Held, judge_once, judge_tables
-from agentflow.check.masters.raft import judge_raft, raft_panel
-from agentflow.check.masters.raft_safety import (
-    AppliedOnce,
-    CommitMonotone,
-    CommitStored,
-    DiskKeeps,
-    ElectionSafety,
-    LeaderAppendOnly,
-    LeaderCompleteness,
-    LogMatching,
-    OneVote,
-    PersistBeforeSpeaking,
-    StateMachineSafety,
-)
-from agentflow.check.masters.raft_service import AcknowledgedKept, LivesAfterHealing, ReadsFresh
-from agentflow.check.masters.raft_view import RaftView
-from agentflow.check.messaging import MailFact, MessagingJudge, judge_messaging
-from agentflow.check.properties import Property, agreement, always, eventually, never, sometimes, validity
-from agentflow.check.scheduling import SchedulingJudge, TaskFact, judge_scheduling
-from agentflow.check.shrink import ddmin
-from agentflow.check.state import Asked, InFlight, State
-from agentflow.check.verdict import Outcome, Reproduction, Verdict
+import sys as _sys
+import types as _types
 
-__all__ = [
-    "ANY",
-    "AcknowledgedKept",
-    "AppliedOnce",
-    "Asked",
-    "CommitMonotone",
-    "CommitStored",
-    "DiskKeeps",
-    "ElectionSafety",
-    "Failed",
-    "Held",
-    "History",
-    "InFlight",
-    "Invoked",
-    "Judge",
-    "KeyValue",
-    "LeaderAppendOnly",
-    "LeaderCompleteness",
-    "LivesAfterHealing",
-    "LogMatching",
-    "MailFact",
-    "MessagingJudge",
-    "Model",
-    "OneVote",
-    "Operation",
-    "Outcome",
-    "Panel",
-    "PersistBeforeSpeaking",
-    "Property",
-    "RaftView",
-    "ReadsFresh",
-    "Register",
-    "Reproduction",
-    "Returned",
-    "SchedulingJudge",
-    "State",
-    "StateMachineSafety",
-    "TaskFact",
-    "Uncertain",
-    "Verdict",
-    "agreement",
-    "always",
-    "check_linearizable",
-    "ddmin",
-    "eventually",
-    "judge_addresses",
-    "judge_links",
-    "judge_messaging",
-    "judge_once",
-    "judge_raft",
-    "judge_running",
-    "judge_scheduling",
-    "judge_tables",
-    "linearizable",
-    "never",
-    "raft_panel",
-    "sometimes",
-    "validity",
-]
+import lazy_loader as _lazy_loader
+
+__getattr__, __dir__, __all__ = _lazy_loader.attach_stub(__name__, __file__)
+
+
+class _Package(_types.ModuleType):
+    def __setattr__(self, name: str, value: object) -> None:
+        # Importing the module `linearizable` would otherwise hide the public function of that name.
+        if not (name == "linearizable" and isinstance(value, _types.ModuleType)):
+            super().__setattr__(name, value)
+
+
+_sys.modules[__name__].__class__ = _Package

@@ -15,9 +15,8 @@ from agentflow.notebook.graph_runs import traced_run
 from agentflow.notebook.html import block, clean, escape, folded, table
 from agentflow.notebook.pictures.messages.topology import still
 from agentflow.notebook.pictures.plots import diagram
-from agentflow.observe.status import PATIENCE_SECS
 from agentflow.observe.status.spacetime import MAX_ORDERED_HOPS
-from agentflow.runtime.wait import within
+from agentflow.runtime.wait import PATIENCE_SECS, within
 from agentflow.simulation.node_states import RECORDS, NodesGone, held_by
 from agentflow.simulation.simulation import Simulation
 

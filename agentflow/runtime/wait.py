@@ -24,6 +24,9 @@ SIGNAL_POLL_SECS = 0.1
 FIRST_POLL_SECS, LONGEST_POLL_SECS = 0.001, 0.05
 """The first and the longest pause when polling without a signal."""
 
+PATIENCE_SECS = 1.0
+"""How long a display waits for the loop before it falls back to the last known status."""
+
 _JOIN_SECS = 0.1
 
 _T = TypeVar("_T")

@@ -11,10 +11,9 @@ from agentflow.ids import CLIENT
 from agentflow.notebook.html import image
 from agentflow.notebook.live.scene import ClusterReading, Pace
 from agentflow.notebook.pictures import leases
-from agentflow.observe.status.clusters import PATIENCE_SECS
 from agentflow.observe.status.lease_chart import LeaseChart, lease_chart, lease_version
 from agentflow.runtime.host import Host
-from agentflow.runtime.wait import within
+from agentflow.runtime.wait import PATIENCE_SECS, within
 
 LANES: Final = 5
 CLOCK_SECS: Final = 1.0

@@ -34,15 +34,13 @@ from agentflow.observe.status.statuses import (
 from agentflow.observe.tables.elections import candidacies, reigns_of
 from agentflow.observe.tables.rows import standing_of
 from agentflow.observe.waits import account_of
-from agentflow.runtime.wait import within
+from agentflow.runtime.wait import PATIENCE_SECS, within
 
 _T = TypeVar("_T")
 
 LOG_TAIL: Final = 12
 """How many entries from the end of a master's log a picture shows."""
 
-PATIENCE_SECS: Final = 1.0
-"""How long a display waits for the loop before it falls back to the last known status."""
 
 ALERT_STALL_SECS: Final = 3.0
 """A shorter stall of the kernel is left to `diagnose()`."""

@@ -9,10 +9,10 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.errors import AgentflowError
-from agentflow.execution.cache.values import receipt_of
 from agentflow.ids import AttemptId
 from agentflow.observe.status.run_facts import RunFacts
-from agentflow.observe.status.stale_results import retry_notes
+from agentflow.observe.status.stale_results import retry_notes, stale_note
+from agentflow.runtime.wait import PATIENCE_SECS, within
 
 READ_SECS: Final = 0.1
 """How long one call of `read_cache_hits` reads receipts. The next one continues."""
@@ -33,6 +33,13 @@ def provenance(run: RunFacts, stale: str = "") -> str:
     return "; ".join(filter(None, [*parts, stale, *retry_notes(run), run.revision.inputs]))
 
 
+def published_provenance(run: RunFacts) -> str:
+    """Return the run's `provenance`, without the hits of workers if the loop does not respond in time."""
+    if run.cache_hits is not None and not all(map(run.cache_hits.get, run.attempts)):
+        within(PATIENCE_SECS, lambda: read_cache_hits(run))
+    return provenance(run, stale_note(run))
+
+
 def read_cache_hits(run: RunFacts) -> None:
     """Add the results that workers found in the cache to `run.cache_hits`. This waits for the loop and the store."""
     backend, hits = run.backend, run.cache_hits
@@ -47,6 +54,8 @@ def read_cache_hits(run: RunFacts) -> None:
         unread = [each for each in backend.read(read) if hits.setdefault(each, None) is None]
         limit = time.monotonic() + READ_SECS
         for attempt in itertools.takewhile(lambda _: time.monotonic() < limit, unread):
+            from agentflow.execution.cache.values import receipt_of
+
             receipt = receipt_of(backend.calls.objects, attempt)
             hits[attempt] = 0.0 if receipt is None else receipt.created
     except AgentflowError:  # the cluster or its store is unavailable, and a repr shows what is known

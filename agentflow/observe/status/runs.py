@@ -12,7 +12,7 @@ from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, RunState
-from agentflow.observe.status.clusters import PATIENCE_SECS, last_seen_at
+from agentflow.observe.status.clusters import last_seen_at
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.failures import causes_of
 from agentflow.observe.status.functions import function_names, recorded_functions
@@ -22,10 +22,10 @@ from agentflow.observe.status.run_facts import RunFacts
 from agentflow.observe.status.run_time.reading import setting_of
 from agentflow.observe.status.run_time.timeline import critical_of, run_clock
 from agentflow.observe.status.run_time.verdict import explained
-from agentflow.observe.status.stale_results import stale_advice, stale_note
+from agentflow.observe.status.stale_results import stale_advice
 from agentflow.observe.status.statuses import AttemptStatus, Cause, RunStatus
 from agentflow.observe.tables.rows import final_output
-from agentflow.runtime.wait import within
+from agentflow.runtime.wait import PATIENCE_SECS, within
 from agentflow.task_output.live_output import LiveOutput
 
 RELEASED: Final = "the masters have released this run"
@@ -126,13 +126,6 @@ def as_last_seen(run: RunStatus, lost_at: float | None) -> RunStatus:
         ),
     )
     return msgspec.structs.replace(run, critical=critical_of(run))
-
-
-def published_provenance(run: RunFacts) -> str:
-    """Return the run's `provenance`, without the hits of workers if the loop does not respond in time."""
-    if run.cache_hits is not None and not all(map(run.cache_hits.get, run.attempts)):
-        within(PATIENCE_SECS, lambda: read_cache_hits(run))
-    return provenance(run, stale_note(run))
 
 
 def _run_parts(plane: Any, facts: RunFacts, telemetry: Telemetry) -> dict[str, Any] | None:
