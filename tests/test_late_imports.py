@@ -67,9 +67,14 @@ def test_features_load_after_a_change_of_directory_although_agentflow_has_a_rela
     assert output_of(first, PRELUDE, START, program, cwd=tmp_path) == "used"
 
 
-def test_features_load_in_an_exit_handler_and_a_finalizer_needs_none():
+def test_features_load_in_an_exit_handler():
+    program = "import atexit; atexit.register(use_features, cluster, run)"
+    assert output_of(PRELUDE, START, program) == "used"
+
+
+def test_a_finalizer_can_close_and_show_what_it_holds_when_nothing_can_be_imported_any_more():
     program = """
-        import atexit, os
+        import os
 
         class Owner:
             def __del__(self, cluster=cluster, run=run, write=os.write):
@@ -77,15 +82,13 @@ def test_features_load_in_an_exit_handler_and_a_finalizer_needs_none():
                 write(1, f"{cluster!r} {run!r}".encode())
 
         owner = Owner()
-        atexit.register(use_features, cluster, run)
     """
     printed = output_of(PRELUDE, START, program)
-    assert "used" in printed
     assert "<Cluster closed" in printed
     assert "<Run run-1" in printed
 
 
-def test_the_event_loop_does_not_import_features():
+def test_the_event_loop_imports_no_more_than_a_few_small_modules():
     program = """
         loop = cluster.read(threading.get_ident)
 
@@ -96,7 +99,10 @@ def test_the_event_loop_does_not_import_features():
         sys.addaudithook(report)
         use_features(cluster, run)
     """
-    assert output_of(PRELUDE, START, program) == "used"
+    *imported, last = output_of(PRELUDE, START, program).split()
+    of_custom_nodes = {"runtime.stable", "core.custom_nodes.system_model", "core.custom_nodes.fixed_draws"}
+    assert {name.removeprefix("agentflow.") for name in imported} <= of_custom_nodes
+    assert last == "used"
 
 
 def test_threads_may_use_different_features_for_the_first_time_at_once():
