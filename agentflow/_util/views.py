@@ -7,7 +7,6 @@ fails, the object's text is shown with the reason.
 from __future__ import annotations
 
 import contextlib
-import html
 import importlib
 import re
 import weakref
@@ -108,6 +107,8 @@ class Viewable:
 
     def _repr_mimebundle_(self, include: Any = None, exclude: Any = None) -> Mapping[str, Any]:
         """Return the text, HTML and PNG representations."""
+        import html
+
         bundle: dict[str, Any] = {}
         failures = []
         for kind, mime in (("text", "text/plain"), ("html", "text/html")):

@@ -24,7 +24,6 @@ from typing import Any, Final, Protocol
 
 from agentflow._util.system.forks import in_children
 from agentflow._util.system.garbage import gc_kept_paused
-from agentflow.core.custom_nodes.callback_guard import Interrupt
 
 _RESUMABLE: Final = inspect.CO_GENERATOR | inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
 
@@ -92,6 +91,8 @@ class Interruption:
     """Raises `Interrupt` in a thread, and again whenever the thread swallows it, until `end` is called."""
 
     def __init__(self, thread: int) -> None:
+        from agentflow.core.custom_nodes.callback_guard import Interrupt
+
         self._kind = type("Interrupt", (Interrupt,), {})
         self.send = functools.partial(
             ctypes.pythonapi.PyThreadState_SetAsyncExc, ctypes.c_ulong(thread), ctypes.py_object(self._kind)

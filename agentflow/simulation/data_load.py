@@ -19,7 +19,7 @@ from agentflow.backends.worker_spec import WorkerSpec
 from agentflow.check.verdict import Verdict, violated
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.control.poison import is_about_deaths
-from agentflow.core.control.queue.batching import LARGE_BYTES
+from agentflow.core.control.rules import LARGE_BYTES
 from agentflow.core.nodes.client import Watch
 from agentflow.core.nodes.messages import Progress
 from agentflow.core.scheduling import Workflow

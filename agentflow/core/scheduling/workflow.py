@@ -34,7 +34,6 @@ from agentflow.core.scheduling import batch_sizes, formats
 from agentflow.core.scheduling.argument_search import ATOMS, ArgumentSearch
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.call_limits import check_async
-from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.check_settings import brief, check_id, check_name
 from agentflow.core.scheduling.handles import (
     HANDLE_TYPES,
@@ -547,6 +546,8 @@ class Workflow(Viewable, SuggestsNames):
         agentflow.errors.MissingDependency: 'test' waits for 'biuld', and there is no such task; did you
         mean 'build'?
         """
+        from agentflow.core.scheduling.check_graph import link
+
         self._refresh_dependencies()
         dependencies = self._dependencies()
         if any(dependencies):  # without dependencies nothing can be wrong

@@ -15,7 +15,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -26,10 +26,12 @@ from agentflow.execution.worker.completions import BatchLost, OrderReturned
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
 from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
 from agentflow.executors.peak_memory import peak_meter
-from agentflow.executors.shared_loop import ProcessLoop, SharedLoop
 from agentflow.executors.timeouts import Alarms
 from agentflow.ids import AttemptId, NodeId
 from agentflow.task_output import captured_output
+
+if TYPE_CHECKING:
+    from agentflow.executors.shared_loop import ProcessLoop, SharedLoop
 
 _log = logging.getLogger("agentflow")
 
@@ -176,6 +178,8 @@ class SharedSlots:
         return []
 
     def _new_slot(self, loop_id: _LoopId, first_call: int) -> _Slot:
+        from agentflow.executors.shared_loop import ProcessLoop, SharedLoop
+
         # The runner knows its other calls by their attempts, which are positive, so this key is unique there.
         runner_key = -first_call
         loop: SharedLoop | ProcessLoop
@@ -187,6 +191,8 @@ class SharedSlots:
         return _Slot(loop_id, runner_key, loop)
 
     def _launch(self, slot: _Slot) -> None:
+        from agentflow.executors.shared_loop import ProcessLoop
+
         ended = functools.partial(self._loop_ended, slot)
         try:
             if isinstance(slot.loop, ProcessLoop):
@@ -236,6 +242,8 @@ class SharedSlots:
 
     def _check(self, slot: _Slot, key: int) -> None:
         """Abandon a loop if a cancelled call is still running on it, because it blocks or ignores the cancellation."""
+        from agentflow.executors.shared_loop import SharedLoop
+
         with self._lock:
             if key not in slot.cancelled:
                 self._watch(slot)

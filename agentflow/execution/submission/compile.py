@@ -29,9 +29,7 @@ from agentflow.core.scheduling import Call, MapHandle, TaskHandle, TaskNode, Wor
 from agentflow.core.scheduling.batch_sizes import batch_sizes_in, seed_refusal, tasks_with_batch_size
 from agentflow.core.scheduling.call_columns import CallColumns, ItemPositions
 from agentflow.core.scheduling.call_limits import check_async, function_name, is_waiting, parse_rate
-from agentflow.core.scheduling.check_graph import link
 from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
-from agentflow.core.scheduling.memory_order import memory_order
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
@@ -312,6 +310,8 @@ def _ranks(graph: Grown) -> tuple[int, ...]:
     """
     if any(options.duration != DEFAULT_DURATION_SECS for options in graph.options):
         return ()
+    from agentflow.core.scheduling.memory_order import memory_order
+
     ranks = [0] * len(graph.ids)
     for rank, task in enumerate(memory_order(graph.dependencies), 1):
         ranks[task] = rank
@@ -398,6 +398,8 @@ def _tasks_of(
     """Return the ids, dependencies and calls of a valid workflow's tasks, and by position the nodes with settings."""
     names, waits, _ = flow.parts()
     if any(waits):
+        from agentflow.core.scheduling.check_graph import link
+
         link(names, waits)
     with_settings = settings_in(flow)
     if type(columns := calls_in(flow)) is CallColumns:

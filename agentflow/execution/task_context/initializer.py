@@ -7,7 +7,6 @@ Stored runs refer to `Initializer` by name.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import contextvars
 import functools
@@ -165,6 +164,8 @@ def forget_initializers() -> None:
 @contextlib.contextmanager
 def _outside_loop() -> Iterator[None]:
     """Hide the running loop and its task. An initializer may call `asyncio.run`, even if the first task is a coroutine."""
+    import asyncio
+
     with contextlib.ExitStack() as stack:
         if (loop := asyncio._get_running_loop()) is not None:
             if (task := asyncio.current_task()) is not None:

@@ -22,7 +22,6 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Protocol
 
 from agentflow._util.system.forks import free_in_children
-from agentflow._util.system.paths import sqlite_url
 from agentflow._util.text import local_time
 from agentflow.core.control.limits.gate import describe_holder
 from agentflow.core.leases import Holder, LeaseEvent
@@ -33,7 +32,6 @@ from agentflow.execution.task_context.current_task import current_task
 from agentflow.executors.base import CallOutcome, Clock
 from agentflow.ids import CLIENT, NodeId
 from agentflow.locks.checks import SHORTEST_LEASE_S, checked_key, seconds
-from agentflow.locks.file_systems import private_folder
 from agentflow.locks.tally import LockTally
 from agentflow.locks.witness import NO_WITNESS, Witness
 
@@ -215,6 +213,8 @@ class ClusterLocks:
 
     def _client(self) -> DistributedLock:
         """Return the database's client, without connecting."""
+        from agentflow._util.system.paths import sqlite_url
+        from agentflow.locks.file_systems import private_folder
         from agentflow.locks.lock import DistributedLock, witness_with
 
         with self._guard:

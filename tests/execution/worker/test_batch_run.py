@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from agentflow.core.control.queue.batching import LARGE_BYTES
+from agentflow.core.control.rules import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.worker import batch_run
 from agentflow.execution.worker.batch_run import BatchRun

@@ -24,16 +24,12 @@ import math
 from collections.abc import Container, Sequence
 from heapq import heappop, heappush
 from itertools import chain
-from typing import Final
 
 from agentflow.core.control.commands import CALLS, Totals
 from agentflow.core.control.queue.lanes import POOLED, Lane, Ticket
 from agentflow.core.control.retention import is_consumable
-from agentflow.core.control.rules import RULES, Rules
+from agentflow.core.control.rules import Rules
 from agentflow.core.control.runs import Cost, RunState, StateCode
-
-LARGE_BYTES: Final = RULES.large_bytes
-"""The size from which a worker holds a value in its batch. The plane uses the rules of each run instead."""
 
 PENDING = int(StateCode.PENDING)
 

@@ -3,8 +3,7 @@
 import pytest
 
 from agentflow.core.control.commands import Completion, Report, Settlement, SubmitRun, TaskOptions, WorkerLost
-from agentflow.core.control.queue.batching import LARGE_BYTES
-from agentflow.core.control.rules import RULES, Rules
+from agentflow.core.control.rules import LARGE_BYTES, RULES, Rules
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import save
 from agentflow.core.nodes.orders import orders_for
