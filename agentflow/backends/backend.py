@@ -14,6 +14,7 @@ from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOption
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
+from agentflow.core.scheduling import Workflow
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import Locks
@@ -274,6 +275,10 @@ class Backend(BackendView, Protocol):
 
     def renew_placements(self, table: CallTable) -> None:
         """Have calls that run again use their functions and globals as they are now."""
+        return
+
+    def start_processes(self, flow: Workflow) -> None:
+        """Start the processes that all the calls of a workflow will need, so that they load while it is submitted."""
         return
 
     def prepare_calls(self, table: CallTable) -> None:

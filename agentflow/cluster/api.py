@@ -107,6 +107,9 @@ class ClusterAPI(Watchable, SuggestsNames):
     def _start_job(self, make: Callable[..., Job], work: Any, inputs: Any, words: dict[str, Any]) -> Run:
         self._backend.check_open()
         job = make(work, inputs, words)
+        may_have_results = self._runs.cache is not None or job.reuse is not None
+        if not may_have_results:
+            self._backend.start_processes(job.flow)
 
         def submit() -> Run:
             run = self._runs.submit(

@@ -2,7 +2,7 @@
 
 Each slot has its own process, so a crash or a timeout never affects a call in another slot.
 
-No process starts before a call needs it. A child inherits more than could be compared or sent later, such as resource limits,
+No process starts before its calls are submitted. A child inherits more than could be compared or sent later, such as resource limits,
 open files and the variables that Python reads at its start, and a program may set those after it has created its cluster.
 On Linux, `os.nice` and `os.sched_setaffinity` do not affect existing threads, so they must come before the cluster.
 
@@ -193,6 +193,22 @@ class ProcessRunner:
         except BaseException:
             self._end_job(key)
             raise
+
+    def start_processes(self) -> None:
+        """Start a process for each slot of a new runner, because calls are about to come. Those report any failure."""
+        for slot in range(self.slots):
+            # Calls queue behind these, and so start no further process. No call has such a key.
+            self._threads.start(sys.maxsize - slot, self._add_idle_process, lambda *_: None)
+
+    def _add_idle_process(self) -> None:
+        with self._lock:
+            environment = self._environment()
+        process = self._new_process(environment)
+        with self._lock:
+            if not self._is_closed:
+                self._idle.append(process)
+                return
+        process.stop()
 
     def send(self, key: int, message: Any) -> None:
         """Send a message to a call's `worker_process.receive_from_program`. It is lost if the call has ended."""

@@ -20,9 +20,10 @@ from statistics import median
 import psutil
 from figures_page import write_rows
 
-AIM = 1.3
 HEADER = "| Until the first results | joblib | agentflow |"
 ALL_CPU = "CPU time of all processes"
+ELAPSED = "elapsed time"
+AIMS = {ALL_CPU: 1.3, ELAPSED: 1.0}
 
 JOBLIB = "from joblib import Parallel, delayed; results = Parallel(n_jobs=-1)(map(delayed(f), range(8)))"
 AGENTFLOW = "import agentflow as af; cluster = af.Cluster(executor='processes'); results = cluster.map(f, range(8)).result()"
@@ -41,8 +42,17 @@ def measure(job: str) -> dict[str, float]:
         # The usage at exit would omit the resource trackers, for which no process waits.
         program = psutil.Process(started.pid)
         own, others = cpu_secs(program), sum(map(cpu_secs, program.children(recursive=True)))
-        started.communicate(b"\n")
-    return {ALL_CPU: own + others, "CPU time of the program alone": own, "elapsed time": elapsed}
+        began = time.perf_counter()
+        started.stdin.write(b"\n")
+        started.stdin.flush()
+        started.wait()
+        exit_secs = time.perf_counter() - began
+    return {
+        ALL_CPU: own + others,
+        "CPU time of the program alone": own,
+        ELAPSED: elapsed,
+        "elapsed time, with the program's exit": elapsed + exit_secs,
+    }
 
 
 def cpu_secs(process: psutil.Process) -> float:
@@ -63,8 +73,8 @@ def main() -> None:
         ratio = median(ours[what] / theirs[what] for theirs, ours in rounds)
         rows.append([what, f"{secs:.2f} s", f"{ratio:.1f}x"])
         print(f"{what}: joblib {secs:.2f} s, agentflow {ratio:.2f}x")
-        if what == ALL_CPU:
-            print(f"  at most {AIM}x: {'met' if ratio <= AIM else 'MISSED'}")
+        if aim := AIMS.get(what):
+            print(f"  at most {aim}x: {'met' if round(ratio, 1) <= aim else 'MISSED'}")
     if options.write:
         write_rows(HEADER, rows)
 
