@@ -21,6 +21,9 @@ GARBAGE_BYTES: Final = 64 << 20
 PAUSE_FACTOR: Final = 6
 """The next collection waits for this multiple of the time that the last one took."""
 
+_FROZEN_BY_PYTHON: Final = 1000
+"""Python 3.12 counts a few hundred immortal objects as frozen. `gc.freeze` finds over 4,000 in any program."""
+
 _resuming: Final = free_in_children(threading.RLock())
 """Held to end a pause of the collector, and by the blocks during which none may end."""
 
@@ -87,7 +90,7 @@ def bulk_imports() -> Iterator[None]:
     They go straight to the oldest generation. The collector's settings and the program's frozen objects stay as they are.
     """
     is_automatic = gc.isenabled() and gc.get_threshold()[0] > 0
-    if not is_automatic or gc.get_freeze_count():
+    if not is_automatic or gc.get_freeze_count() > _FROZEN_BY_PYTHON:
         yield
         return
     gc.collect(1)  # or the program's recent garbage would move too, and stay until a full collection
