@@ -30,8 +30,12 @@ from figures_page import write_rows
 
 import agentflow as af
 
-COLUMNS = ("threads", "processes", "own cell", "`cache=False`", "with a cache")
+COLUMNS = ("threads", "processes", "own cell", "after `reuse=`", "with a cache")
 HEADER = f"| Code | {' | '.join(COLUMNS)} |"
+
+AIM = 1.05
+AIMED_GROUPS = ("reading small files", "listing files, their sizes, `exists`")
+"""On a cluster that observes no files, the bodies of these groups should take at most `AIM` times as long as in a loop."""
 
 CALLS = range(3)
 """The fastest of these calls counts, since the first one after a patch also warms the interpreter up."""
@@ -74,7 +78,8 @@ def maps_on_threads(**options: Any) -> Iterator[tuple[str, Map]]:
     with af.Cluster() as cluster:
         yield "threads", map_on(cluster, **options)
     with af.Cluster() as cluster:
-        yield "`cache=False`", map_on(cluster, cache=False, **options)
+        cluster.submit(int, reuse=cluster.submit(int).wait()).wait()
+        yield "after `reuse=`", map_on(cluster, **options)
     with tempfile.TemporaryDirectory() as cache, af.Cluster(cache=cache) as cluster:
         yield "with a cache", map_on(cluster, **options)
 
@@ -167,7 +172,7 @@ def cells_of(ratios: Ratios) -> list[str]:
 
 
 def print_row(name: str, cells: Sequence[str]) -> None:
-    print(f"{name:18}", *(f"{cell.strip('`'):>13}" for cell in cells), flush=True)
+    print(f"{name:18}", *(f"{cell.replace('`', ''):>13}" for cell in cells), flush=True)
 
 
 def main() -> None:
@@ -194,6 +199,9 @@ def main() -> None:
             for key in filter(chosen.__contains__, group):
                 rows.append(ratios_of([group[key]() for _ in range(options.rounds)]))
                 print_row(key, cells_of(rows[-1]))
+            if rows and words in AIMED_GROUPS:
+                ratio = max(highest(rows)[column] for column in ("threads", "processes"))
+                print(f"{words}: {ratio:.2f} is {'within' if ratio <= AIM else 'ABOVE'} the aim of {AIM}")
             if options.write and len(rows) == len(group):
                 write_rows(HEADER, [[words, *cells_of(highest(rows))]])
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import threading
-import warnings
 from typing import Any, Final
 
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_ours
 from agentflow.execution.cache.reasons import ReasonKind, classify
 from agentflow.execution.fingerprints.cache_key import how_to_ignore
 from agentflow.execution.reach.function_warnings import definition_of, warning_at
-from agentflow.task_output.task_warnings import MIXED, NOT_CACHED, NotCached
+from agentflow.task_output.task_warnings import MIXED, NOT_CACHED
 
 SLOW_CALL_SECS: Final = 0.005
 SLOW_MAP_SECS: Final = 2.0
@@ -86,12 +84,3 @@ class NoneTally:
             'those rows are computed again in every run. To store them, write `return ""` or `return False` instead'
         )
         return (warning_at(fn, text, NOT_CACHED),)
-
-
-def warn_of_no_cache() -> None:
-    """Warn of an explicit `cache=True` that nothing can honour."""
-    warnings.warn(
-        "cache=True has no effect, because this cluster has no cache; af.Cluster(cache='folder') has one",
-        NotCached,
-        stacklevel=level_of_caller(),
-    )

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from cached import Notebook
+from cached import Notebook, observing
 from polling import SOON, until
 
 from agentflow.execution.cache import folder
@@ -85,7 +85,7 @@ class Reruns:
     """Submits calls again, with the cache or with `reuse=`."""
 
     def __init__(self, book, cluster):
-        self._book, self._cluster, self._runs = book, cluster, {}
+        self._book, self._cluster, self._runs = book, observing(cluster), {}
 
     def call(self, name, body):
         """Return the result, and whether the function was called."""
@@ -128,6 +128,33 @@ def test_what_a_command_names_and_creates_is_no_reason_to_run_it_again(book, bod
     with book.cluster() as cluster:
         reruns = Reruns(book, cluster)
         assert [reruns.call("task", body)[1] for _ in range(2)] == [True, False]
+
+
+WITHOUT_A_PATH = """
+import ctypes
+def task(n):
+    libc = ctypes.CDLL(None)
+    descriptor = libc.creat(b'results', 0o600) if n else libc['open'](b'weights', 0)
+    size = libc.lseek(descriptor, 0, 2)
+    libc.close(descriptor)
+    return size
+"""
+
+
+def test_native_code_is_watched_although_no_name_or_path_suggests_a_file(book):
+    task = book.restart(WITHOUT_A_PATH)["task"]
+    with book.cluster() as cluster:
+        for size in (1, 2):
+            Path("weights").write_bytes(bytes(size))
+            assert cluster.submit(task, 0).result(timeout=SOON) == size
+
+
+def test_a_file_that_is_written_during_a_call_without_a_path_is_not_its_output(book):
+    task = book.restart(WITHOUT_A_PATH)["task"]
+    with book.cluster() as cluster:
+        cluster.submit(task, 1).wait(SOON)
+        Path("results").write_text("more rows")
+        assert cluster.submit(task, 1).wait(SOON).frames.attempts().empty
 
 
 def test_what_jupyter_and_an_editor_do_meanwhile_does_not_count(book):
@@ -195,7 +222,7 @@ def task(path):
 def test_a_named_file_that_native_code_did_not_find_counts_once_it_is_there(book, path, has_cache):
     source = f"import ctypes, os\ndef task(given): return ctypes.CDLL(None).open(os.fsencode({path}), 0) >= 0"
     argument = "data/2.dat" if path == "given" else None
-    with book.cluster(**({} if has_cache else {"cache": None})) as cluster:
+    with observing(book.cluster(**({} if has_cache else {"cache": None}))) as cluster:
         run, found, computed = None, [], []
         for is_there in (False, False, True):
             if is_there:
@@ -228,7 +255,7 @@ def test_a_document_that_lxml_did_not_find_counts_once_it_is_there(book, call, h
             try: return {call}(f'data/{{n}}.xml').getroot().text
             except OSError: return 'missing'
     """
-    with book.cluster(**({} if has_cache else {"cache": None})) as cluster:
+    with observing(book.cluster(**({} if has_cache else {"cache": None}))) as cluster:
         first = cluster.map(book.restart(source)["task"], [1, 2]).wait(SOON)
         Path("data/2.xml").write_text("<a>here</a>")
         second = cluster.map(book.restart(source)["task"], [1, 2], reuse=None if has_cache else first)
