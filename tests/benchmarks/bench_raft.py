@@ -204,9 +204,8 @@ def agentflow_elections(times: int) -> tuple[list[float], list[float]]:
     """Seconds to the first leader, and from a leader's death to the next one that serves."""
     first, next_ = [], []
     for seed in range(times):
-        began = time.perf_counter()
         with af.Cluster(masters=3, workers=0, seed=seed, config=af.RaftConfig.fast()) as cluster:
-            first.append(time.perf_counter() - began)
+            first.append(cluster.now)  # it includes the election timeout, which the constructor skips
             time.sleep(0.2)
             old = cluster.leader
             cluster.kill(old)
