@@ -19,6 +19,18 @@ import agentflow
 PACKAGE = Path(agentflow.__file__).parent
 ASKED_FOR = ("agentflow.git", "agentflow.monitoring", "agentflow.web", "prometheus_client", "tornado")
 HEAVY = ("pandas", "numpy", "networkx", "IPython", "ipywidgets", "anywidget", "sqlalchemy", "graphviz")
+FEATURES = """
+agents check cluster.cache cluster.dataframes cluster.run_check cluster.streams core.agents core.custom_nodes.callbacks
+core.scheduling.formats.read_tasks core.scheduling.queue execution.cache locks.lock notebook objects.files
+observe.diagnosis observe.explaining observe.status.clusters observe.tables remote simulation storage.sqlite
+transport.codec transport.tcp user_files
+""".split()  # noqa: SIM905
+ONLY_IN_PROGRAM = """
+backends cluster core.control.plane core.control.runs core.nodes.worker core.raft objects.memory observe storage transport
+""".split()  # noqa: SIM905
+PROGRAM_MODULES = 500
+WORKER_MODULES = 285
+"""Limits for the modules of agentflow that a first map loads. Each costs it about half a millisecond."""
 FORBIDDEN = {
     "asyncio",
     "socket",
@@ -52,20 +64,32 @@ def test_making_a_cluster_needs_none_of_the_heavy_packages():
     assert done.stdout.strip() == "[]"
 
 
-@pytest.mark.slow
+def modules_in(names, packages):
+    """Return the names that are among these modules and packages, or inside them."""
+    return {name for name in names if f"{name}.".startswith(tuple(f"{each}." for each in packages))}
+
+
 def test_a_map_on_processes_does_not_import_unused_features():
     code = (
         "import agentflow as af, sys\n"
         "with af.Cluster(executor='processes') as c:\n"
         "    print(*c.map(lambda _: ' '.join(sys.modules), range(8)).result(timeout=60))\n"
-        "print(*sys.modules)"
+        "    print(*sys.modules)"
     )
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
     workers, program = (set(line.split()) for line in done.stdout.splitlines())
-    unused = {*HEAVY, *ASKED_FOR, "importlib.metadata", "agentflow.core.scheduling.formats.read_tasks"}
-    only_in_program = {"backends", "check", "cluster", "core.raft", "objects.memory", "observe", "storage"}
-    assert not (workers | program) & {*unused, "agentflow.core.scheduling.queue"}
-    assert not workers & {f"agentflow.{name}" for name in only_in_program}
+    unused = {
+        *HEAVY,
+        *ASKED_FOR,
+        "importlib.metadata",
+        "sqlite3",
+        *(f"agentflow.{each}" for each in FEATURES),
+    }
+    only_in_program = {"asyncio", *(f"agentflow.{each}" for each in ONLY_IN_PROGRAM)}
+    assert not modules_in(workers | program, unused)
+    assert not modules_in(workers, only_in_program)
+    assert len(modules_in(program, ["agentflow"])) <= PROGRAM_MODULES
+    assert len(modules_in(workers, ["agentflow"])) <= WORKER_MODULES
 
 
 def test_every_promised_name_is_there():

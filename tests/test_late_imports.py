@@ -29,6 +29,7 @@ FEATURES = [
     lambda cluster, run: list(cluster.imap(abs, [-1])),
     lambda cluster, run: cluster.as_executor(),
     lambda cluster, run: list(cluster.workers),
+    lambda cluster, run: cluster.submit(abs, run.output()).wait().retry(failed_only=False).result(),
     lambda cluster, run: isinstance(cluster.submit(int, "x").exception(), ValueError),
     lambda cluster, run: cluster.add_node("echo", Echo) or cluster.ask("echo", "hello"),
 ]

@@ -12,6 +12,7 @@ import msgspec
 
 from agentflow._util import validate
 from agentflow._util.numeric import number, whole
+from agentflow.backends.engine_shares import share_of
 from agentflow.backends.worker_spec import MAX_TASKS, WORKERS, Default, WorkerSpec
 from agentflow.core.control.commands import Batch, ClientOp, LoggedCommand, RegisterWorker, check_writable
 from agentflow.core.nodes.messages import sendable
@@ -20,6 +21,7 @@ from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.engines.adapters import adapter_for
+from agentflow.executors.adapter import Capacity
 from agentflow.executors.choose import ENGINES
 from agentflow.executors.spawning import core_count
 from agentflow.transport.network import Network
@@ -179,9 +181,6 @@ def following(spec: WorkerSpec, executor: Any, workers: int = 1) -> WorkerSpec:
     """Make a worker follow the capacity of its executor, if that is Dask or Ray. So many `workers` share it."""
     if (adapter := adapter_for(executor)) is None:
         return spec
-    from agentflow.backends.engine_shares import share_of
-    from agentflow.executors.adapter import Capacity
-
     capacity = adapter.capacity() or Capacity(0)
     slots, engine = share_of(capacity, capacity.depth, workers)
     return dataclasses.replace(spec, max_tasks=slots, follows_engine=True, engine=engine)

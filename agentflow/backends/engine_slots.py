@@ -6,16 +6,14 @@ import dataclasses
 import functools
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from agentflow.backends.deployment import Deployment
+from agentflow.backends.engine_shares import Backlog, share_of, trouble_of, with_wanted_resources
 from agentflow.core.nodes.worker import Resize
 from agentflow.execution.engines.adapters import adapter_for
+from agentflow.executors.adapter import Adapter, Capacity
 from agentflow.ids import NodeId
-
-if TYPE_CHECKING:
-    from agentflow.backends.engine_shares import Backlog
-    from agentflow.executors.adapter import Adapter, Capacity
 
 POLL_SECS: Final = 0.5
 
@@ -54,8 +52,6 @@ class EngineSlots:
     def watch(self, executor: Any) -> None:
         """Follow an executor if it is Dask or Ray."""
         if (adapter := adapter_for(executor)) is not None:
-            from agentflow.backends.engine_shares import Backlog
-
             with self._lock:
                 self._engines[id(executor)] = executor, adapter, Backlog()
                 if self._thread.ident is None:
@@ -77,8 +73,6 @@ class EngineSlots:
             self._closed.wait(POLL_SECS)
 
     def _apply(self, capacities: dict[int, Capacity | None]) -> None:
-        from agentflow.backends.engine_shares import share_of, trouble_of, with_wanted_resources
-
         deployment, troubles = self._deployment(), {}
         specs, plane = deployment.worker_specs, deployment.plane()
         for key, capacity in capacities.items():

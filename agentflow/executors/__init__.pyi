@@ -1,4 +1,3 @@
-from .base import CallOutcome as CallOutcome
 from .base import InlineRunner as InlineRunner
 from .base import Runner as Runner
 from .base import perform as perform

@@ -12,6 +12,8 @@ from typing import Any, Final, TypeAlias
 
 from agentflow.errors import InvalidConfig
 from agentflow.executors.base import Clock, InlineRunner, Runner
+from agentflow.executors.engines import RayExecutor, engine_of
+from agentflow.executors.futures import ExecutorRunner
 from agentflow.executors.processes import ProcessRunner
 from agentflow.executors.threads import ThreadRunner, check_slots
 from agentflow.task_output import captured_output
@@ -92,9 +94,6 @@ def stays_on_machine(spec: Any) -> bool:
     """Return whether an executor is known to call functions where this process's temporary files are."""
     if isinstance(spec, str):
         return spec != "ray"
-    from agentflow.executors.engines import engine_of
-    from agentflow.executors.futures import ExecutorRunner
-
     if isinstance(spec, ExecutorRunner):
         return spec.is_local
     return isinstance(spec, ProcessRunner) or stays_in_process(spec) or engine_of(spec).is_local
@@ -110,9 +109,6 @@ def spans_machines(spec: Any) -> bool:
     """
     if isinstance(spec, str):
         return spec == "ray"
-    from agentflow.executors.engines import engine_of
-    from agentflow.executors.futures import ExecutorRunner
-
     return spec.spans_machines if isinstance(spec, ExecutorRunner) else engine_of(spec).spans_machines
 
 
@@ -124,11 +120,8 @@ def _create(spec: Any, name: str, slots: int, clock: Clock, capture: int, owns: 
             return ProcessRunner(name, slots, clock=clock, capture=capture)
         case "inline":
             return InlineRunner(name, clock=clock)
-    from agentflow.executors.engines import RayExecutor
-    from agentflow.executors.futures import ExecutorRunner
-
-    if spec == "ray":
-        return ExecutorRunner(name, RayExecutor(), slots, owns=True, clock=clock, capture=capture)
+        case "ray":
+            return ExecutorRunner(name, RayExecutor(), slots, owns=True, clock=clock, capture=capture)
     if isinstance(spec, (type, str)):
         return None
     if isinstance(spec, Runner):

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from agentflow.core.leases import Holder, LeaseChange, LeaseEvent
-
-if TYPE_CHECKING:
-    from agentflow.locks.info import LockInfo
+from agentflow.locks.info import LockInfo
 
 
 class Witness(NamedTuple):

@@ -9,15 +9,13 @@ import contextlib
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from agentflow._util.context_variables import setting
 from agentflow.errors import AgentflowError, ObjectLost, TimedOut
 from agentflow.objects.lending import StoredValue, combine
+from agentflow.objects.parcels import Parcel
 from agentflow.objects.sizes import size_bytes
-
-if TYPE_CHECKING:
-    from agentflow.objects.parcels import Parcel
 
 DETACHED_FINAL_BYTES: Final = 1 << 28
 DETACHED_OTHER_BYTES: Final = 1 << 21

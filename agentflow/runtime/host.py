@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 from agentflow.core.machine import Event, Finished, Local, Machine, Persisted, PersistFailed, Stalled, Woken
 from agentflow.core.record import Record
@@ -23,9 +23,7 @@ from agentflow.runtime.hosted_node import HostedNode, PendingRequests, TimerHeap
 from agentflow.runtime.perform import Performer
 from agentflow.runtime.ports import Disk, Driver, Factory, Launcher, NoDriver, NoteObserver, save
 from agentflow.runtime.trace import Trace
-
-if TYPE_CHECKING:
-    from agentflow.transport.base import Codec, Wires
+from agentflow.transport.base import Codec, Wires
 
 _WOKEN = Woken()
 

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum
 from itertools import chain
-from typing import TYPE_CHECKING, Any, ClassVar, Protocol
+from typing import Any, ClassVar, Protocol
 
 import msgspec
 
@@ -41,10 +41,8 @@ from agentflow.ids import AttemptId, NodeId
 from agentflow.runtime.hosted_node import HostedNode, PendingRequests
 from agentflow.runtime.ports import Disk, Driver, Launcher, NoteObserver, save
 from agentflow.runtime.trace import Trace
+from agentflow.transport.base import Wires
 from agentflow.transport.network import Traffic
-
-if TYPE_CHECKING:
-    from agentflow.transport.base import Wires
 
 _log = masked_logger("agentflow")
 

@@ -13,15 +13,13 @@ import math
 import random
 from collections import defaultdict
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from agentflow._util import numeric, validate
 from agentflow._util.suggestions import suggestion_table, suggests_arguments
 from agentflow.core.record import NO_NEIGHBOUR
 from agentflow.errors import InvalidConfig
-
-if TYPE_CHECKING:
-    from agentflow.transport.base import Plan
+from agentflow.transport.base import Plan
 
 _K = TypeVar("_K")
 

@@ -40,7 +40,6 @@ from agentflow.execution.submission.marks import has_other_code
 from agentflow.execution.task_context.current_task import CurrentTask, enter
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.ids import CLIENT, AttemptId, RunId
-from agentflow.objects.files import DividedStore
 from agentflow.objects.lending import Result
 
 FIRST_RESTORED: Final = FIRST_CACHED // 2
@@ -63,6 +62,8 @@ def restore(
     Return the attempts whose values must be read under their `restored_id`, each with None or the reason for a failure.
     Without `may_call`, only the values that the run itself had are restored, from the cache.
     """
+    from agentflow.objects.files import DividedStore
+
     backend, objects = run.backend, run.backend.calls.objects
     with run.changed:
         wanted = {at: run.attempts[at] for at in tasks if run.states[at] == StateCode.COMPLETED}

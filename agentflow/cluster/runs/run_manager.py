@@ -24,7 +24,6 @@ from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.freed import call_here, freed_error, restore, with_restored
-from agentflow.cluster.freeing.freed_sources import restore_sources
 from agentflow.cluster.freeing.retention import (
     Retention,
     RunRegistry,
@@ -39,9 +38,7 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.draws import Draws
 from agentflow.cluster.submitting.handle_checks import check_handles
-from agentflow.cluster.submitting.revision import revise
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
-from agentflow.cluster.submitting.stale_tasks import earlier_runs, stale_inputs, with_failed_dependents
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
     CancelRun,
@@ -355,6 +352,8 @@ class RunManager:
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
         if sources:
+            from agentflow.cluster.freeing.freed_sources import restore_sources
+
             taken.update(restore_sources(sources))
         return _FoundResults(taken=taken, existing=existing, sources=sources, at_risk=at_risk)
 
@@ -661,6 +660,12 @@ class RunManager:
 
     def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
+        from agentflow.cluster.submitting.stale_tasks import (
+            earlier_runs,
+            stale_inputs,
+            with_failed_dependents,
+        )
+
         progress = progress_of(run)
         self.check_can_run_again(progress)
         if why := self.why_mixed(progress):
@@ -684,6 +689,8 @@ class RunManager:
         return count
 
     def _revise(self, run: RunProgress, command: RetryRun, *, has_work: bool) -> None:
+        from agentflow.cluster.submitting.revision import revise
+
         if self.backend.closed or not self._has_calls(run.key):
             return
         handle = self.registry.get(run.id)

@@ -1,4 +1,3 @@
-from .clusters import LOG_TAIL as LOG_TAIL
 from .clusters import cluster_status as cluster_status
 from .clusters import parts_of as parts_of
 from .clusters import published as published
