@@ -72,7 +72,7 @@ def test_ipython_completes_the_keywords_of_a_cluster_and_no_internal_name(jedi, 
     assert not {"Any", "annotations", "importlib", "TYPE_CHECKING"} & offered("af.")
     assert {"submit", "kill", "run_for"} <= offered("sim.")
     if jedi:  # IPython's default; without it, it looks at the class as well
-        assert not {"value_of", "why_gone", "perform_here", "moves_time"} & offered("sim.")
+        assert not {"plane", "heartbeat_ages", "moves_time"} & offered("sim.")
         assert {"elections", "panel"} <= offered("sim.plot.")
         assert {"gantt", "graph"} <= offered("run.plot.")
 

@@ -40,7 +40,6 @@ from agentflow.errors import InvalidConfig, TimedOut
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.submission.compile import Keep
 from agentflow.execution.task_context.current_task import current_task
-from agentflow.execution.worker.failures import Raised
 from agentflow.execution.worker.slot_lending import order_here
 from agentflow.ids import CLIENT, AttemptId, NodeId, RunId, TaskId
 from agentflow.locks.suggestions import ARGUMENTS_OF_CLUSTER_LOCK
@@ -62,7 +61,7 @@ if TYPE_CHECKING:
     from agentflow.core.scheduling import QueueStats
     from agentflow.locks import BlockingLock, LockInfo
     from agentflow.observe.explaining import Explanation
-    from agentflow.observe.tables.frames import ClusterFrames, RunFrames
+    from agentflow.observe.tables.frames import ClusterFrames
     from agentflow.transport.tcp import Tally
 
 
@@ -81,9 +80,8 @@ class ClusterAPI(Watchable, SuggestsNames):
     _suggestions = OF_CLUSTER
 
     _hidden = frozenset(
-        "began called cancel clock counts_of discard error_of explain forget has_pace heartbeat_ages is_moving speed_changes "  # noqa: SIM905
-        "lock_rows masters_up moves_time names_of own_nodes perform_here plane read records reprioritize retry run_frames stored "
-        "telemetry value_of wait why_gone why_left why_no_retry".split()
+        "began called cancel discard forget has_pace heartbeat_ages is_moving lock_rows masters_up moves_time names_of "  # noqa: SIM905
+        "own_nodes plane read records reprioritize retry speed_changes stored telemetry wait".split()
     )
 
     def __init__(self, backend: Backend, commands: Commands, runs: RunManager) -> None:
@@ -1371,10 +1369,6 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Whether the caller is a handler that runs while virtual time advances."""
         return self._backend.is_moving
 
-    def clock(self) -> float:
-        """Return the time on the clock that measures the timeouts of `wait`."""
-        return self._backend.clock()
-
     def read(self, fn: Callable[[], _T]) -> _T:
         """Call `fn` while no node is handling an event, and return its result."""
         return self._backend.read(fn)
@@ -1421,10 +1415,6 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Return the names of those tasks of a run whose names differ from their ids."""
         return self._runs.task_names(run)
 
-    def counts_of(self, run: RunId) -> tuple[int, ...] | None:
-        """Return the masters' count of a run's tasks in each state; None if they do not know the run."""
-        return self._backend.task_counts(run)
-
     def cancel(self, run: RunId) -> Cancelled:
         """Cancel a run; see `Run.cancel`."""
         return self._runs.cancel(run)
@@ -1443,45 +1433,9 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Release a run; see `Run.release`."""
         self._runs.forget(run)
 
-    def explain(self, run: Run, task: TaskId) -> Explanation:
-        """Explain the state of a task; see `Run.explain`."""
-        from agentflow.observe.diagnosis import diagnose_task
-
-        return diagnose_task(self._backend, run.id, task)
-
-    def why_left(self, run: RunId) -> Explanation:
-        """Explain what the first unfinished task of a run is waiting for."""
-        from agentflow.observe.diagnosis import diagnose_run
-
-        return diagnose_run(self._backend, run)
-
-    def why_gone(self, run: RunId, task: TaskId) -> str:
-        """Explain why a task's value is not in the store, and how to get it back."""
-        return self._runs.why_gone(run, task)
-
-    def why_no_retry(self, run: RunId) -> str:
-        """Explain why a run cannot be retried; empty if it can."""
-        return self._runs.why_no_retry(run)
-
-    def value_of(self, attempt: AttemptId) -> Any:
-        """Return the value of an attempt."""
-        return self._runs.value_of(attempt)
-
-    def error_of(self, attempt: AttemptId) -> Raised | None:
-        """Return the exception of an attempt, if it is still stored."""
-        return self._runs.error_of(attempt)
-
     def discard(self, attempt: AttemptId) -> None:
         """Delete the value of an attempt."""
         self._runs.discard(attempt)
-
-    def perform_here(self, run: Run, at: int) -> Callable[[], Any]:
-        """Return a function that runs a task in the calling thread; see `Run.rerun`."""
-        return self._runs.local_call(progress_of(run), at)
-
-    def run_frames(self, run: Run) -> RunFrames:
-        """Return a run's tables; see `Run.frames`."""
-        return run.frames
 
 
 def backend_of(cluster: ClusterAPI) -> BackendView:

@@ -190,7 +190,7 @@ def test_explain_says_who_holds_the_lock(cluster):
 
     run = cluster.submit(locked_flow(work, 2))
     assert inside.wait(SOON)
-    said = [cluster.explain(run, f"t{i}") for i in range(2)]
+    said = [run.explain(f"t{i}") for i in range(2)]
     assert any("for the lock 'etl', which 't0' holds on worker-" in each for each in said)
     go_on.set()
     run.wait(SOON)

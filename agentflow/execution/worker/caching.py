@@ -49,39 +49,30 @@ class WorkerCache(Protocol):
 
     def finder(self, orders: Sequence[Order], table: CallTable) -> Callable[[Order], Any] | None:
         """Look a batch up. Return a function that gives each order's result or `NOT_FOUND`, or None if all must run."""
-        ...
 
     def checks(self, orders: Sequence[Order], table: CallTable) -> Checks | None:
         """Return what has to be observed where the calls of a batch are made, if anything."""
-        ...
 
     def hooks(self, order: Order, table: CallTable) -> contextlib.AbstractContextManager[None]:
         """Return a block after which the hooks for observing a call are removed at once, as a simulation needs."""
-        ...
 
     def note_start(self, orders: Sequence[Order], table: CallTable, pending: PendingWrites) -> None:
         """Prepare for storing the results of a batch even if it is abandoned."""
-        ...
 
     def code_check(self, orders: Sequence[Order], table: CallTable) -> Callable[[int, float], None]:
         """Return the function to call after each call in this process, with its index and its duration."""
-        ...
 
     def far_folder(self, table: CallTable) -> FarFolder | None:
         """Return a run's cache for one job of Dask or Ray, without keys, or None if it cannot be sent."""
-        ...
 
     def with_keys(self, folder: Any, orders: Sequence[Order], table: CallTable) -> FarFolder:
         """Return that with the keys of the job's orders."""
-        ...
 
     def keep_findings(self, attempt: AttemptId, findings: Findings) -> None:
         """Store the findings of an attempt for a later `reuse=`, before its value is stored."""
-        ...
 
     def findings_of_rows(self, findings: Findings, values: list[Any]) -> list[Findings]:
         """Divide the findings of a joint call among the values that it has returned."""
-        ...
 
     def record(
         self,
@@ -93,21 +84,17 @@ class WorkerCache(Protocol):
         pending: PendingWrites,
     ) -> Callable[[], None]:
         """Add those results that may be cached to `pending`. Return a function that takes them back."""
-        ...
 
     def record_late(
         self, order: Order, value: Any, secs: float, findings: Findings | None, pending: PendingWrites
     ) -> None:
         """Do the same for the result of an abandoned attempt."""
-        ...
 
     def note_lost_write(self, order: Order, table: CallTable) -> None:
         """Note that a failed call has changed its copies of the program's variables."""
-        ...
 
     def extend(self, order: Order, parent: CallTable, flow: Workflow, table: CallTable) -> None:
         """Give the table of a workflow that an order has returned the cache of its run."""
-        ...
 
 
 class Checks(Protocol):
@@ -115,11 +102,9 @@ class Checks(Protocol):
 
     def for_copies(self) -> Checks:
         """Adapt it to calls on a snapshot in this process, whose memoized helpers have caches of their own."""
-        ...
 
     def observer(self, settings: CallerSettings, batch: contextlib.ExitStack | None) -> Observer:
         """Return the observer of those calls. `batch` closes it; without that there is only one call."""
-        ...
 
 
 class Observer(Protocol):
@@ -127,17 +112,14 @@ class Observer(Protocol):
 
     def prepare(self, attempt: AttemptId, call: functools.partial[Any]) -> None:
         """Check this process before a call changes anything."""
-        ...
 
     def begin(self, attempt: AttemptId, call: functools.partial[Any]) -> Observation | None:
         """Start observing a call, if it needs that."""
-        ...
 
     def with_findings(
         self, value: Any, findings: Findings, observation: Any, running: RunningCall, copies: CopyWatch | None
     ) -> Any:
         """Return the result of a call whose observation is closed, as `Observed` if its findings are needed."""
-        ...
 
 
 class Observation(Protocol):
@@ -145,11 +127,9 @@ class Observation(Protocol):
 
     def resume(self) -> None:
         """Observe the current context too, in which the call's coroutine runs."""
-        ...
 
     def close(self, value: Any) -> Findings:
         """Stop observing, and return the findings, given the call's result."""
-        ...
 
 
 class FarFolder(Protocol):
@@ -158,15 +138,12 @@ class FarFolder(Protocol):
     @property
     def is_seen(self) -> bool:
         """Whether this process may use it."""
-        ...
 
     def write(self, attempt: AttemptId, value: Any, in_use: Classes) -> Any:
         """Write a result, and return what the program needs to publish it; None if that must fetch it."""
-        ...
 
     def close(self) -> None:
         """Let no process use it any more."""
-        ...
 
 
 class PendingWrites:

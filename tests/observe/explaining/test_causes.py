@@ -19,10 +19,11 @@ import pytest
 from polling import SOON, until
 
 import agentflow as af
+from agentflow.cluster.api import backend_of
 from agentflow.core.control.commands import DrainWorker
 from agentflow.core.nodes.standing import Objection
 from agentflow.notebook.reprs import cluster_text
-from agentflow.observe.diagnosis import snapshot_of
+from agentflow.observe.diagnosis import diagnose_run, snapshot_of
 from agentflow.observe.explaining import CAUSES, Finding, Machines
 from agentflow.observe.explaining.cluster_health import diagnose
 from agentflow.observe.waits import stretches_of
@@ -835,7 +836,7 @@ def test_a_run_that_the_masters_do_not_know_is_said_to_be_unknown(sim):
     said = run.explain("int")
     assert said.startswith("No available master has a record of 'int' of run-1: the run was released")
     assert (said.run, said.task) == ("run-1", "int")
-    assert sim.why_left("run-1").startswith("No available master has a record of run-1: ")
+    assert diagnose_run(backend_of(sim), "run-1").startswith("No available master has a record of run-1: ")
     return said
 
 
