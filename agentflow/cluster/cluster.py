@@ -26,11 +26,7 @@ from agentflow.backends.checks import checked_timeout, checked_type
 from agentflow.backends.custom_nodes import ONLY_IN_THIS_PROCESS, NodeFactory
 from agentflow.backends.realtime_backend import LeftRunning, RealtimeBackend
 from agentflow.backends.worker_spec import MASTERS, MAX_TASKS, SEED, WORKERS
-from agentflow.check import Verdict
-from agentflow.check.decisions import checked_decisions
-from agentflow.cluster.api import ClusterAPI
-from agentflow.cluster.cache import Cache, cache_of, flow_meant, outdated_frame
-from agentflow.cluster.checking import STEPS, check_cluster
+from agentflow.cluster.api import STEPS, ClusterAPI
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.retention import (
     KEPT_BYTES,
@@ -39,7 +35,8 @@ from agentflow.cluster.freeing.retention import (
     Retention,
     checked_limit,
 )
-from agentflow.cluster.kernel_activity import report_activity
+from agentflow.cluster.integrations.open_executors import count_unfinished, finish_executors
+from agentflow.cluster.leaving import finish_work, raise_unread
 from agentflow.cluster.local_backend import LocalBackend
 from agentflow.cluster.membership import Adaptive
 from agentflow.cluster.one_per_cell import OnePerCell
@@ -60,12 +57,14 @@ from agentflow.executors.processes import call_before_pools_close
 from agentflow.ids import NodeId
 from agentflow.introspection.cells import current_kernel
 from agentflow.introspection.late_annotations import signature_of
-from agentflow.observe.status.clusters import within
+from agentflow.runtime.wait import within
 from agentflow.transport.network import Network
 
 if TYPE_CHECKING:
     import pandas as pd
 
+    from agentflow.check import Verdict
+    from agentflow.cluster.cache import Cache
     from agentflow.cluster.integrations.as_executor import ClusterExecutor
     from agentflow.cluster.schedule import Schedule
     from agentflow.remote.backend import RemoteBackend
@@ -226,7 +225,11 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         if max_workers is not None:
             workers, max_tasks = 1, _checked_max_workers(max_workers, workers, max_tasks)
         setup = initializer_of(initializer, initargs)
-        opened = cache_of(cache)
+        opened = None
+        if cache is not None:
+            from agentflow.cluster.cache import cache_of
+
+            opened = cache_of(cache)
         limits = checked_limit("keep_bytes", keep_bytes), checked_limit("keep_runs", keep_runs)
         common: dict[str, Any] = {
             "masters": masters,
@@ -282,7 +285,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """Guards the replacement of schedules and autoscalers."""
         self._closing = threading.Lock()
         """Held by the one thread that closes the cluster."""
-        _open.add(self)
+        _open[self] = None
         try:
             if max_workers is not None and home is not None:
                 _check_slots(backend, max_tasks)
@@ -290,7 +293,10 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
                 runs.start_caching()
             # Not only at `close`: earlier programs may have been killed, or left their runs unfinished.
             runs.prune()
-            report_activity(backend, runs.registry)
+            if current_kernel() is not None:
+                from agentflow.cluster.kernel_activity import report_activity
+
+                report_activity(backend, runs.registry)
             show_after_cells(runs)
             call_before_pools_close(_end_script)
         except BaseException:  # the caller gets no cluster to close
@@ -358,6 +364,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         0  round             the argument `number` changed     True
         1    str  it runs if the result of 'round' changes    False
         """
+        from agentflow.cluster.cache import flow_meant, outdated_frame
+
         flow = flow_meant(self, flow, args, options)
         if self.cache is None:
             raise InvalidConfig(
@@ -518,6 +526,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         ...     run.result(), cluster.check()
         (1024, <Verdict ok: cluster>)
         """
+        from agentflow.check.decisions import checked_decisions
+        from agentflow.cluster.checking import check_cluster
+
         if properties:
             raise Refused(
                 "a live cluster cannot revisit its past states to check your own properties; "
@@ -674,8 +685,6 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             self._closing.release()
 
     def _report_unattended(self, report: Callable[[list[RunProgress]], None]) -> None:
-        from agentflow.cluster.integrations.as_executor import count_unfinished
-
         report_dropped_futures(count_unfinished(self._runs))
         runs = self._runs.registry.all_progress()
         if self._backend.deployment.holds_nodes:
@@ -686,8 +695,6 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def _leave(self) -> None:
         """Finish the work, and raise a failure that the program can no longer read."""
-        from agentflow.cluster.leaving import finish_work, raise_unread
-
         if not (self._backend.closed or self._backend.is_forked):
             finish_work(self._runs, [progress_of(each.last) for each in self._schedules if each.last])
             raise_unread(self._runs)
@@ -703,7 +710,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def _release(self, *, shut_down: bool) -> str:
         """Free what the cluster has in this process, and return the text of a `LeftRunning` warning, if any."""
-        _open.discard(self)
+        _open.pop(self, None)
         try:
             return self._backend.close(shut_down=shut_down)
         finally:  # the user may interrupt the wait for running tasks
@@ -897,7 +904,7 @@ def _check_unused(local_only: Mapping[str, Any]) -> None:
 
 # --- Open clusters ----------------------------------------------------------------------------------------
 
-_open: set[Cluster] = set()
+_open: dict[Cluster, None] = {}
 """Strong references: a cluster that no variable holds keeps running, and must be closed at exit.
 
 Any thread adds and removes clusters, so readers take a copy.
@@ -906,7 +913,7 @@ Any thread adds and removes clusters, so readers take a copy.
 
 def open_clusters() -> list[Cluster]:
     """Return the open clusters of this process, oldest first."""
-    return sorted(_open, key=lambda cluster: cluster.began)
+    return list(_open)
 
 
 def _is_failing() -> bool:
@@ -926,8 +933,6 @@ def _ends_abruptly() -> bool:
 
 @functools.cache  # it may be called twice
 def _end_script() -> None:
-    from agentflow.cluster.integrations.as_executor import finish_executors
-
     if not _ends_abruptly():
         leave_all(open_clusters())
     finish_executors()

@@ -24,7 +24,6 @@ from agentflow.backends.backend import Backend, Callback
 from agentflow.backends.checks import check_readable
 from agentflow.cluster.commands import Commands
 from agentflow.cluster.freeing.freed import call_here, freed_error, restore, with_restored
-from agentflow.cluster.freeing.freed_sources import restore_sources
 from agentflow.cluster.freeing.retention import (
     Retention,
     RunRegistry,
@@ -39,9 +38,7 @@ from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.draws import Draws
 from agentflow.cluster.submitting.handle_checks import check_handles
-from agentflow.cluster.submitting.revision import revise
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
-from agentflow.cluster.submitting.stale_tasks import earlier_runs, stale_inputs, with_failed_dependents
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
     CancelRun,
@@ -97,7 +94,6 @@ from agentflow.objects.lending import StoredValue
 from agentflow.objects.memory_limit import allowed_bytes
 from agentflow.objects.upkeep import Upkeep
 from agentflow.observe.status.stale_results import stale_advice, stale_ids
-from agentflow.observe.tables.rows import Source
 from agentflow.serialization.memo_tokens import cleared_here
 from agentflow.task_output.task_warnings import NotCached
 
@@ -106,6 +102,9 @@ if TYPE_CHECKING:
     from agentflow.cluster.submitting.caching import Caching, Existing
     from agentflow.cluster.submitting.reuse import EarlierRun
     from agentflow.execution.cache.plan import Plan
+
+if TYPE_CHECKING:
+    from agentflow.observe.tables.rows import Source
 
 REGISTER_SECS: Final = 5.0
 """How long `attach` waits for the reply that registers a run that the masters already have."""
@@ -353,6 +352,8 @@ class RunManager:
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
         if sources:
+            from agentflow.cluster.freeing.freed_sources import restore_sources
+
             taken.update(restore_sources(sources))
         return _FoundResults(taken=taken, existing=existing, sources=sources, at_risk=at_risk)
 
@@ -659,6 +660,12 @@ class RunManager:
 
     def retry(self, run: Run, tasks: tuple[TaskId, ...], everything: bool) -> int:
         """Run the given tasks again, or else the failed ones or `everything`; return their number."""
+        from agentflow.cluster.submitting.stale_tasks import (
+            earlier_runs,
+            stale_inputs,
+            with_failed_dependents,
+        )
+
         progress = progress_of(run)
         self.check_can_run_again(progress)
         if why := self.why_mixed(progress):
@@ -682,6 +689,8 @@ class RunManager:
         return count
 
     def _revise(self, run: RunProgress, command: RetryRun, *, has_work: bool) -> None:
+        from agentflow.cluster.submitting.revision import revise
+
         if self.backend.closed or not self._has_calls(run.key):
             return
         handle = self.registry.get(run.id)
