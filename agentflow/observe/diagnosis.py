@@ -10,7 +10,6 @@ import msgspec
 from agentflow.backends.backend import BackendView
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.errors import AgentflowError, Unknown
-from agentflow.execution.cache.values import receipt_of
 from agentflow.ids import CLIENT, AttemptId, RunId, TaskId
 from agentflow.observe.explaining import (
     ClusterSnapshot,
@@ -86,6 +85,7 @@ def _state_of(backend: BackendView, run: RunId, task: TaskId) -> Explanation:
 
 def _storage(backend: BackendView, run: RunId, task: TaskId) -> Iterator[Finding]:
     """Say whether a computed result went into a cache, if its run has one."""
+    from agentflow.execution.cache.values import receipt_of
 
     def attempt() -> AttemptId:
         state = backend.plane().runs.get(run)

@@ -7,7 +7,7 @@ with `Findings`: facts about files, which are stored in the entry and checked at
 - `hints` reads the code beforehand, to find what needs watching. `introspection.clock` finds the code that asks for the date.
 - `hooks` lists the functions of Python and of libraries by which a call uses files, and what each means. `cache_hooks` has
   those for randomness and charts. All of them work on an `observer`.
-- `patches` puts the hooks in place while a call or a cluster needs them. `uses` says what a call of `os.stat` means.
+- `patches` puts the hooks in place while a call or a cluster needs them. `uses` says what a look at a path means.
 - `callers` tells from the stack on whose behalf a file is used. `file_log` collects one call's uses, and `paths`
   normalizes their names.
 - `folder_watch` adds the files of native code and other programs, which `inotify` reports.
