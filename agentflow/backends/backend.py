@@ -14,6 +14,7 @@ from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOption
 from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
+from agentflow.execution.reach.search import Search
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.locks import Locks
@@ -268,7 +269,7 @@ class Backend(BackendView, Protocol):
         """Say where a task with these options may run, if that may be another machine; otherwise return ""."""
         return ""
 
-    def place(self, run: SubmitRun, table: CallTable) -> None:
+    def place(self, run: SubmitRun, table: CallTable, search: Search) -> None:
         """Decide where the calls of a submission run, or raise if their `executor=` cannot be honoured."""
         return
 

@@ -20,6 +20,7 @@ from agentflow.core.nodes.master import MasterConfig
 from agentflow.core.record import Record
 from agentflow.errors import Closed, InvalidConfig, Refused
 from agentflow.execution.launching.overdue import overdue_of_run
+from agentflow.execution.reach.search import Search
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.placer import fixed_executor
 from agentflow.execution.worker.call_runner import CallRunner
@@ -435,7 +436,7 @@ class RemoteBackend(RealtimeBackend):
         reports = self.site.nodes.reports().values()
         return all(each.master.reads_asks for each in reports if each.master is not None)
 
-    def place(self, run: SubmitRun, table: CallTable) -> None:  # noqa: D102
+    def place(self, run: SubmitRun, table: CallTable, search: Search) -> None:  # noqa: D102
         deployment = self.deployment
         for asked, number in set(zip(table.executors, run.option_of or repeat(0), strict=False)):
             able = [

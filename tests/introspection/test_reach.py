@@ -7,7 +7,7 @@ import threading
 import types
 
 from agentflow.cluster.streams.thread_bound import is_bound_to_thread
-from agentflow.execution.reach.definitions import functions_in
+from agentflow.execution.reach.search import functions_in
 from agentflow.introspection.reach import CALLED, VARIABLES, reach
 from agentflow.serialization.packing import find_culprit
 

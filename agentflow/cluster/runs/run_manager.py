@@ -11,7 +11,6 @@ import threading
 import weakref
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import starmap
-from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
@@ -90,7 +89,8 @@ from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
-from agentflow.execution.reach.definitions import definitions_of, functions_in
+from agentflow.execution.reach.definitions import definitions_of
+from agentflow.execution.reach.search import Reached, Search
 from agentflow.execution.submission.compile import CallTable, Keep, compile_flow, two_of_each
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.marks import CodeMarks, differing_part, marks_of, note_retry
@@ -290,17 +290,17 @@ class RunManager:
         if flow.asks_for_cache and self.cache is None and request.reuse is None:
             warn_of_no_cache()
         refuse_lost_writes(table.calls)
-        command = self._choose_placements(command, table)
+        command = self._choose_placements(command, table, code.search)
         if table.placements or self.backend.sends_functions():
             table.settings = table.settings._replace(cleared=cleared_here())
-        self._draws.keep_apart(flow, command, table, found.sources)
-        self._warn_of_mistakes(command, table)
+        self._draws.keep_apart(flow, command, table, found.sources, code.search)
+        self._warn_of_mistakes(command, table, code.search)
         watch = self._watch(request, code, command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
         progress.marks = code.marks
-        progress.definitions = definitions_of(code.functions)
+        progress.definitions = definitions_of(code.reached.functions)
         progress.placements = table.placements
         progress.cleared = table.settings.cleared
         progress.watch = watch
@@ -340,8 +340,10 @@ class RunManager:
         if is_observed:
             self.observe()
         hints = hints_of_flow(flow, fingerprinter) if is_observed or has_reuse else None
-        functions = functions_in(filter(callable, fingerprinter.hashed_code()))
-        return _Code(marks, functions, hints, unobserved)
+        search = Search()
+        return _Code(
+            marks, search, search.reached(filter(callable, fingerprinter.hashed_code())), hints, unobserved
+        )
 
     def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
         """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
@@ -447,18 +449,18 @@ class RunManager:
         check_readable(command.packed())
         return command
 
-    def _choose_placements(self, command: SubmitRun, table: CallTable) -> SubmitRun:
+    def _choose_placements(self, command: SubmitRun, table: CallTable, search: Search) -> SubmitRun:
         """Choose threads or processes for each function, and return the command with the rules that suit the choice."""
         if has_handles():  # the search takes as long as pickling the calls
             check_handles(self.backend, command, table)
-        self.backend.place(command, table)
+        self.backend.place(command, table, search)
         if not table.placements:
             return command
         return msgspec.structs.replace(command, rules=table.placements.rules_for(command))
 
     # --- Submitting: warning --------------------------------------------------------------------------------
 
-    def _warn_of_mistakes(self, command: SubmitRun, table: CallTable) -> None:
+    def _warn_of_mistakes(self, command: SubmitRun, table: CallTable, search: Search) -> None:
         """Warn of the mistakes that show in the calls, or raise."""
         if any(options.cap for options in command.options):
             self._shortage.check(command)
@@ -466,7 +468,7 @@ class RunManager:
             is_at_home = not (
                 self.backend.deployment.holds_nodes or self.backend.distant_place(TaskOptions())
             )
-            _note_changed_variables(command, table, is_at_home=is_at_home)
+            _note_changed_variables(command, table, search, is_at_home=is_at_home)
 
     def _watch(
         self, request: _Request, code: _Code, command: SubmitRun, table: CallTable
@@ -475,7 +477,9 @@ class RunManager:
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None
         is_users_submission = request.observes and request.tick is None
-        return self._shared_globals.watch(command, table, code.functions, may_fail=is_users_submission)
+        return self._shared_globals.watch(
+            command, table, code.search, code.reached, may_fail=is_users_submission
+        )
 
     # --- Submitting: sending --------------------------------------------------------------------------------
 
@@ -964,8 +968,10 @@ class _Code(NamedTuple):
 
     marks: CodeMarks
     """The hashes by which `reuse=` and `retry` recognize unchanged code."""
-    functions: list[FunctionType]
-    """The user's functions as they were submitted, by which a later redefinition is recognized."""
+    search: Search
+    """Answers all questions of the submission about what its functions reach."""
+    reached: Reached
+    """What all its calls reach."""
     hints: RunHints | None
     """What the calls may read, such as files or a clock. Only a run that is observed or has `reuse=` needs them."""
     unobserved: Collection[TaskId]
@@ -1065,7 +1071,9 @@ class _Submission:
             objects.delete(("value", attempt))
 
 
-def _note_changed_variables(command: SubmitRun, table: CallTable, *, is_at_home: bool) -> None:
+def _note_changed_variables(
+    command: SubmitRun, table: CallTable, search: Search, *, is_at_home: bool
+) -> None:
     """Have the workers that are sent no module variables compare those that the program has changed."""
     code: list[Any] = []
     for at, *_ in two_of_each(command):
@@ -1074,7 +1082,8 @@ def _note_changed_variables(command: SubmitRun, table: CallTable, *, is_at_home:
         if call is not None and not is_covered:
             code += [call.fn, *call.args, *call.kwargs.values()]
     initializer = table.settings.initializer
-    if changed := changed_variables(code, initializer.call if initializer else None, is_at_home=is_at_home):
+    set_up = initializer.call if initializer else None
+    if changed := changed_variables(search, code, set_up, is_at_home=is_at_home):
         table.settings = table.settings._replace(changed_variables=changed)
 
 

@@ -13,6 +13,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Workflow
 from agentflow.execution.placement.function_placement import Variables
+from agentflow.execution.reach.search import Search
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.shared_generators import (
     EarlierRuns,
@@ -46,6 +47,7 @@ class Draws:
         command: SubmitRun,
         table: CallTable,
         sources: Mapping[TaskId, tuple[RunProgress, int]],
+        search: Search,
     ) -> None:
         """Keep the calls of a run from repeating each other's draws, and those of earlier runs."""
         arguments, table.with_generators = table.with_generators, []
@@ -54,7 +56,11 @@ class Draws:
         variables = []
         if table.placements or self._backend.sends_functions():
             variables = taken_as_variables(
-                table.calls, command.ids, command.functions, functools.partial(self._has_copies, table)
+                table.calls,
+                command.ids,
+                command.functions,
+                functools.partial(self._has_copies, table),
+                search,
             )
         draws = None
         if arguments or variables:

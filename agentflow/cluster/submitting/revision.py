@@ -22,14 +22,8 @@ from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
 from agentflow.execution.cache.keys import CallKey, RunKeys
 from agentflow.execution.cache.reasons import REDEFINED
-from agentflow.execution.reach.definitions import (
-    definitions_in,
-    edited_names,
-    functions_in,
-    latest,
-    layers_of,
-    superseded,
-)
+from agentflow.execution.reach.definitions import definitions_in, edited_names, latest, layers_of, superseded
+from agentflow.execution.reach.search import functions_in
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.marks import note_retry

@@ -46,7 +46,7 @@ from agentflow.execution.cache.versions import read_note
 from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget
 from agentflow.execution.fingerprints.value_parts import Incomparable
-from agentflow.execution.reach.definitions import functions_in
+from agentflow.execution.reach.search import functions_in
 from agentflow.execution.reach.wrappers import Wrapper, function_in, unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.task_context.task_seeds import TaskSeed, seeds_of

@@ -18,9 +18,9 @@ from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.errors.user_code import is_users
-from agentflow.execution.reach.definitions import functions_called, functions_in
 from agentflow.execution.reach.finding import functions_named, members_of
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import functions_called, functions_in
 from agentflow.execution.submission.repeats import latest_submission
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.cells import current_shell

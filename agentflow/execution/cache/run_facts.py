@@ -25,13 +25,14 @@ from agentflow.execution.cache.observing.observation import Findings
 from agentflow.execution.cache.survey import memos_in
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.fingerprints.code_origin import installed_name
-from agentflow.execution.reach.definitions import code_in, is_users_function
 from agentflow.execution.reach.finding import variables_written
+from agentflow.execution.reach.search import is_users_function, links_to_code
 from agentflow.execution.reach.wrappers import function_in
 from agentflow.execution.submission.marks import marks_of
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.ids import AttemptId, TaskId
 from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.reach import reach
 from agentflow.objects.base import ObjectStore
 from agentflow.objects.lending import StoredValue
 
@@ -90,7 +91,7 @@ def _reached(fingerprinter: Fingerprinter) -> list[Any]:
         reached += [*hashed.functions, *hashed.natives]
         # Hashing ends at the first variable that is too large or cannot be compared, such as a connection.
         if not digest:
-            reached += code_in([code])
+            reached += reach([code], links_to_code)
     return reached
 
 

@@ -26,7 +26,6 @@ from agentflow.execution.fingerprints.copy_hash import digest_of_copy
 from agentflow.execution.fingerprints.part_names import code_part
 from agentflow.execution.module_variables.loader_arguments import Loaders
 from agentflow.execution.module_variables.program_writes import only_resets
-from agentflow.execution.reach.definitions import functions_in, is_users_function
 from agentflow.execution.reach.finding import (
     FILLABLE,
     ModuleVariable,
@@ -37,6 +36,7 @@ from agentflow.execution.reach.finding import (
     setters_of,
     variables_written,
 )
+from agentflow.execution.reach.search import functions_in, is_users_function
 from agentflow.introspection.reach import ABSENT
 
 

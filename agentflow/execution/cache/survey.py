@@ -44,9 +44,9 @@ from agentflow.execution.fingerprints.part_names import (
 )
 from agentflow.execution.fingerprints.value_hash import Budget, NumberTemplate
 from agentflow.execution.fingerprints.value_parts import Incomparable
-from agentflow.execution.reach.definitions import is_users_function
 from agentflow.execution.reach.finding import ModuleVariable
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import is_users_function
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.global_names import assigned_outside

@@ -17,7 +17,7 @@ from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.scheduling.argument_search import ATOMS
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.fingerprints.value_hash import is_code
-from agentflow.execution.reach.definitions import functions_called
+from agentflow.execution.reach.search import functions_called
 from agentflow.introspection.code_reading import reading_of
 from agentflow.serialization.documents import has_document, is_xpath_string, path_to, root_of
 

@@ -13,11 +13,10 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from types import FunctionType
 from typing import Any, Final
 
-from agentflow.execution.reach.definitions import uses_in
 from agentflow.execution.reach.finding import ModuleVariable, Written, has_parameters
+from agentflow.execution.reach.search import accesses_of
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.late_annotations import signature_of
-from agentflow.introspection.reach import members_along
 from agentflow.introspection.statements import (
     Definition,
     Write,
@@ -73,10 +72,10 @@ class Loaders:
             arguments = [*call.args, *call.keywords]
             names = set[str]().union(*map(names_in, arguments))
             found.append(_text_of(arguments))
-            for _, use, value in uses_in([caller]):
+            for access in accesses_of(caller):
+                use = access.use
                 if use.path is not None and names.issuperset((use.name, *use.path)):
-                    members = members_along(value, use.path)
-                    found.append(members[-1][1] if members else value)
+                    found.append(access.target)
         return found
 
     def _finishes_with_arguments(self, fn: FunctionType, written: Written) -> bool:

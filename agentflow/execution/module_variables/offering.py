@@ -33,16 +33,16 @@ from agentflow.execution.module_variables.import_values import Varying, varying_
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.module_variables.set_up_checks import SetUpCheck, check_of
 from agentflow.execution.reach.finding import (
-    CodeSearch,
     ModuleVariable,
+    UsedVariables,
     Written,
     is_blank,
     setters_of,
     variable_of,
-    variables_reached,
     variables_written,
 )
 from agentflow.execution.reach.plain_data import is_record
+from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.blobs import Blobs
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.own_modules import OwnModules, module_attribute
@@ -112,12 +112,14 @@ class ModuleOffers:
         """The imported classes of earlier submissions. A call that takes a result may get an instance of one."""
 
     def take(
-        self, code: Iterable[Any], initializer: Any, *, takes_results: bool, is_single: bool
+        self, search: Search, code: Iterable[Any], initializer: Any, *, takes_results: bool, is_single: bool
     ) -> Offered | None:
         """Return the values that some functions, classes and modules use, or None if there are none.
 
         Parameters
         ----------
+        search : Search
+            That of the submission.
         code : iterable
             What the calls' functions and arguments contain.
         initializer : callable or None
@@ -128,25 +130,25 @@ class ModuleOffers:
         with self._lock:
             if not self._own.files():
                 return None
-            search = CodeSearch([*code, initializer, *(self._classes if takes_results else ())])
+            used = UsedVariables(search, [*code, initializer, *(self._classes if takes_results else ())])
             known: dict[ModuleVariable, _Known] = {}
-            while new := search.new_variables():
+            while new := used.new_variables():
                 for variable in new:
-                    known[variable] = self._examine(variable, search, is_single=is_single)
-                search.add(part for variable in new for part in known[variable].fingerprint.code)
-            self._classes.update(each for each in search.code if isinstance(each, type) and variable_of(each))
+                    known[variable] = self._examine(variable, used, is_single=is_single)
+                used.add(part for variable in new for part in known[variable].fingerprint.code)
+            self._classes.update(each for each in used.code if isinstance(each, type) and variable_of(each))
             # The search cannot find what is gone, as for `getattr(config, "RATE", 2)`.
             for variable in [
-                each for each in self._known if each.module in search.modules and each not in known
+                each for each in self._known if each.module in used.modules and each not in known
             ]:
                 if variable.read() is ABSENT:
-                    known[variable] = self._examine(variable, search, is_single=is_single)
-            search.follow_memos()
+                    known[variable] = self._examine(variable, used, is_single=is_single)
+            used.follow_memos()
             if not known:
                 return None
-            return self._offer(known, search, CodeSearch([initializer]))
+            return self._offer(known, used, used.of([initializer]))
 
-    def _examine(self, variable: ModuleVariable, search: CodeSearch, *, is_single: bool) -> _Known:
+    def _examine(self, variable: ModuleVariable, used: UsedVariables, *, is_single: bool) -> _Known:
         """Bring the record of a variable up to date."""
         value = variable.read()
         spec = module_attribute(sys.modules.get(variable.module), "__spec__")
@@ -155,14 +157,14 @@ class ModuleOffers:
             old = None
         if old is not None and old.constant is not None and old.constant[0] is value:
             return old
-        written = search.written.get(variable)
+        written = used.written.get(variable)
         is_set_up = written is not None and not setters_of(variable, written)
         if old is not None and _needs_no_comparison(old, value, is_single=is_single, is_set_up=is_set_up):
             return old
 
         began = time.monotonic()
         # A model or a memo is hardly ever sent, so little time is spent on it.
-        found = fingerprint(value, search.modules, SMALL_BYTES if is_set_up else COMPARED_BYTES)
+        found = fingerprint(value, used.modules, SMALL_BYTES if is_set_up else COMPARED_BYTES)
         new = _Known(
             spec, id(value), outline(value), found, is_blank=is_blank(value), obstacle=found.obstacle
         )
@@ -189,29 +191,29 @@ class ModuleOffers:
                     new.obstacle = ""
         if new.pickled is None and not new.obstacle and value is not ABSENT:
             try:
-                new.pickled, new.files = store(value, search.modules, self._blobs)
+                new.pickled, new.files = store(value, used.modules, self._blobs)
             except Exception as error:  # a class's own `__reduce__` may raise anything
                 new.obstacle = str(error) or type(error).__name__
         self._known[variable] = new
         return new
 
     def _offer(
-        self, known: dict[ModuleVariable, _Known], search: CodeSearch, initializer: CodeSearch
+        self, known: dict[ModuleVariable, _Known], used: UsedVariables, initializer: UsedVariables
     ) -> Offered:
         of_initializer = set(initializer.new_variables())
-        attributes = search.attributes_set_up()
-        kept = {each: _when_kept(each, written, known) for each, written in search.written.items()}
+        attributes = used.attributes_set_up()
+        kept = {each: _when_kept(each, written, known) for each, written in used.written.items()}
         kept |= {each: Kept.AFTER_FIRST for each in of_initializer if initializer.may_assign(each)}
 
         def version_of(variable: ModuleVariable) -> tuple[bytes, int]:
             record = known[variable]
-            if variable in search.written:  # a trial call changes its value, but is no reason to load again
+            if variable in used.written:  # a trial call changes its value, but is no reason to load again
                 return b"", record.resets
             return record.fingerprint.digest, record.replacements
 
         def inputs_of(code: Iterable[Any]) -> Versions:
             """Return the variables from which some code may compute a part of the set-up."""
-            return {each: version_of(each) for each in variables_reached(code) & known.keys()}
+            return {each: version_of(each) for each in used.of(code).new_variables() if each in known}
 
         offers = []
         for variable, record in known.items():
@@ -220,20 +222,20 @@ class ModuleOffers:
             offer = Offer(
                 variable=variable,
                 digest=record.fingerprint.digest,
-                second_digest=_second_digest(variable, record, search.modules, attributes),
+                second_digest=_second_digest(variable, record, used.modules, attributes),
                 replacements=record.replacements,
                 pickled=record.pickled,
                 obstacle="" if record.pickled else record.obstacle,
                 kept=kept.get(variable, Kept.NEVER),
-                check=_check_of(variable, record, search),
+                check=_check_of(variable, record, used),
                 made_anew=record.varying.names,
                 is_unique=record.varying.is_unique,
-                is_named=search.names(variable),
+                is_named=used.names(variable),
                 is_of_initializer=variable in of_initializer,
             )
             offers.append(offer)
-        derived = {each: written.writers for each, written in search.written.items()}
-        for helper in search.code:
+        derived = {each: written.writers for each, written in used.written.items()}
+        for helper in used.code:
             if type(helper) is MEMOIZED and (name := variable_of(helper)):
                 derived[name] = [helper]
         # An initializer does not run again, so what it has set up must stay.
@@ -283,14 +285,14 @@ def _when_kept(variable: ModuleVariable, written: Written, known: Mapping[Module
     return Kept.NEVER if kind in (int, float, str) else Kept.IF_BLANK
 
 
-def _check_of(variable: ModuleVariable, known: _Known, search: CodeSearch) -> SetUpCheck | None:
+def _check_of(variable: ModuleVariable, known: _Known, used: UsedVariables) -> SetUpCheck | None:
     if type(variable.read()) in (MEMOIZED, OncePerProcess):
         # Its fingerprint does not show a change of its values.
-        return check_of(variable, search, can_be_sent=False)
-    if (written := search.written.get(variable)) is None:
+        return check_of(variable, used, can_be_sent=False)
+    if (written := used.written.get(variable)) is None:
         return None
     if (writers := frozenset(written.writers)) not in known.checks:
-        known.checks[writers] = check_of(variable, search, can_be_sent=known.pickled is not None)
+        known.checks[writers] = check_of(variable, used, can_be_sent=known.pickled is not None)
     return known.checks[writers]
 
 

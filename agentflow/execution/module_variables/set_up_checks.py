@@ -16,8 +16,8 @@ from agentflow.execution.module_variables.import_values import varying_in
 from agentflow.execution.module_variables.loader_arguments import Loaders
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.reach.finding import (
-    CodeSearch,
     ModuleVariable,
+    UsedVariables,
     Written,
     is_blank,
     module_of,
@@ -84,20 +84,20 @@ class SetUpCheck(NamedTuple):
         )
 
 
-def check_of(variable: ModuleVariable, search: CodeSearch, *, can_be_sent: bool) -> SetUpCheck | None:
+def check_of(variable: ModuleVariable, used: UsedVariables, *, can_be_sent: bool) -> SetUpCheck | None:
     """Return the check of a variable that a process may keep for itself, or None if there is nothing to compare."""
-    value, written = variable.read(), search.written.get(variable)
+    value, written = variable.read(), used.written.get(variable)
     if type(value) in (MEMOIZED, OncePerProcess):
-        parts = _comparable(_parts_of(value), variable, [variable], search.attributes_set_up())
+        parts = _comparable(_parts_of(value), variable, [variable], used.attributes_set_up())
         return SetUpCheck(parts) if parts else None
     if written is None or is_blank(value) or any(_accumulates(fn, variable) for fn in written.writers):
         return None
     loaders = list(filter(None, map(_variable_named_after, written.writers)))
     all_parts = _parts_of(value)
-    parts = _comparable(all_parts, variable, loaders, search.attributes_set_up())
+    parts = _comparable(all_parts, variable, loaders, used.attributes_set_up())
     # A number or a list of words shows by itself whether it differs.
     is_shown_by_parts = can_be_sent and parts == all_parts
-    is_chosen = _is_chosen(variable, written, search)
+    is_chosen = _is_chosen(variable, written, used)
     if not (parts or is_chosen):
         return None
     return SetUpCheck(parts, has_all_parts=is_shown_by_parts and not written.fillers, is_chosen=is_chosen)
@@ -138,9 +138,9 @@ def _accumulates(fn: FunctionType, variable: ModuleVariable) -> bool:
     return any(write.accumulates for write in writes if variable.name in write.chain)
 
 
-def _is_chosen(variable: ModuleVariable, written: Written, search: CodeSearch) -> bool:
+def _is_chosen(variable: ModuleVariable, written: Written, used: UsedVariables) -> bool:
     """Return whether the program's source writes a variable, other than as a trial call would."""
-    program, names = ProgramWrites(variable.module), {each.name for each in search.written}
+    program, names = ProgramWrites(variable.module), {each.name for each in used.written}
     getters = [
         getter for fn in written.writers if _returns(fn, variable) and (getter := _variable_named_after(fn))
     ]
@@ -149,7 +149,7 @@ def _is_chosen(variable: ModuleVariable, written: Written, search: CodeSearch) -
     harmless = [
         fn
         for fn in written.writers
-        if not Loaders([fn, *search.called], names).may_depend_on_arguments(variable, Written([fn], []))
+        if not Loaders([fn, *used.called], names).may_depend_on_arguments(variable, Written([fn], []))
     ]
     return program.writes(variable, harmless)
 

@@ -26,12 +26,11 @@ from agentflow.execution.module_variables.import_values import UNKNOWN, value_in
 from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
 from agentflow.execution.reach.finding import (
     FILLABLE,
-    CodeSearch,
     ModuleVariable,
+    UsedVariables,
     import_module,
     is_blank,
     setters_of,
-    variables_reached,
 )
 from agentflow.execution.reach.function_warnings import warning_at
 from agentflow.execution.reach.plain_data import (
@@ -40,6 +39,7 @@ from agentflow.execution.reach.plain_data import (
     plain_parts,
     plain_without,
 )
+from agentflow.execution.reach.search import Search
 from agentflow.introspection.reach import ABSENT, items_of
 from agentflow.task_output.captured_output import show_in_task
 from agentflow.task_output.task_warnings import UNSENT
@@ -65,7 +65,7 @@ class ChangedVariable(NamedTuple):
 
 
 def changed_variables(
-    code: Iterable[Any], initializer: Any, *, is_at_home: bool = False
+    search: Search, code: Iterable[Any], initializer: Any, *, is_at_home: bool = False
 ) -> tuple[ChangedVariable, ...]:
     """Return the variables that some code reads and the program may have changed, unless the initializer uses them.
 
@@ -74,22 +74,22 @@ def changed_variables(
     InvalidConfig
         If the workers of a home are sure to have other plain data.
     """
-    search = CodeSearch(code)
-    used = search.new_variables()
-    search.follow_memos()
-    of_initializer = variables_reached([initializer]) if used else set()
+    used = UsedVariables(search, code)
+    variables = used.new_variables()
+    used.follow_memos()
+    of_initializer = set(used.of([initializer]).new_variables()) if variables else set()
     writes_to = functools.cache(ProgramWrites)
     changed = []
-    for variable in used:
+    for variable in variables:
         value = variable.read()
         if variable in of_initializer or type(value) is ModuleType or _is_registry(value):
             continue
         in_file = value_in_file(variable)
         if in_file is not UNKNOWN and _digest(in_file) == _digest(value):
             continue
-        differs = in_file is not UNKNOWN and variable not in search.written
+        differs = in_file is not UNKNOWN and variable not in used.written
         if is_at_home and (
-            required := _as_required(variable, search, writes_to(variable.module), differs=differs)
+            required := _as_required(variable, used, writes_to(variable.module), differs=differs)
         ):
             changed.append(required)
         elif differs:
@@ -98,14 +98,14 @@ def changed_variables(
 
 
 def _as_required(
-    variable: ModuleVariable, search: CodeSearch, program: ProgramWrites, *, differs: bool
+    variable: ModuleVariable, used: UsedVariables, program: ProgramWrites, *, differs: bool
 ) -> ChangedVariable | None:
     """Describe a variable if it has plain data that the program may have assigned. It `differs` from its `value_in_file`."""
     value = variable.read()
     # The workers get a file as it is, so an edit that the program has not reloaded is meant for them.
     if type(value) is FunctionType or unloaded_edit(vars(sys.modules[variable.module])):
         return None
-    if (written := search.written.get(variable)) is not None:
+    if (written := used.written.get(variable)) is not None:
         # A trial call runs the loaders.
         loaders = [fn for fn in written.writers if fn not in setters_of(variable, written)]
         is_assigned = not is_blank(value) and program.writes(variable, harmless=loaders)
@@ -117,7 +117,7 @@ def _as_required(
         is_assigned = is_replaced or is_reset or may_be_computed or program.writes(variable)
     if not is_assigned:
         return None
-    ignored = search.attributes_set_up()
+    ignored = used.attributes_set_up()
     if entries_of(value):
         made_anew = varying_in([variable]).names - {variable.name}
         ignored |= {name for name in made_anew if not program.writes_part(name)}

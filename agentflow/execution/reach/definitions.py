@@ -1,4 +1,4 @@
-"""Finds the user's functions that code reaches, and the definitions that have replaced them under the same names.
+"""Tells which definitions of the user's functions code uses, and finds those that have replaced them.
 
 A fingerprint tells that something has changed, data included. This tells which function has, and never reads data.
 """
@@ -8,76 +8,18 @@ from __future__ import annotations
 import builtins
 import sys
 import traceback
-from collections.abc import Iterable, Iterator, Sequence
-from types import CodeType, FunctionType, MethodType, SimpleNamespace
+from collections.abc import Iterable
+from types import CodeType, FunctionType, MethodType
 from typing import Any, TypeAlias
 
 from agentflow.core.scheduling.argument_search import ATOMS
-from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.reach.local_code import is_local
-from agentflow.execution.reach.wrappers import Wrapper
-from agentflow.introspection.code_reading import Use, reading_of
-from agentflow.introspection.reach import CALLED, VARIABLES, Links, cells_of, reach, value_of, wrapped_by
+from agentflow.execution.reach.search import defined_name, functions_in
+from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.reach import cells_of, wrapped_by
 
 Definitions: TypeAlias = set[tuple[str, bytes]]
 """The names of functions with the digests of their own code. An undefined global has an empty digest."""
-
-
-def functions_in(code: Iterable[Any]) -> list[FunctionType]:
-    """List the user's functions that callables reach through variables, decorators, classes and modules."""
-    return list(filter(is_users_function, code_in(code)))
-
-
-def code_in(code: Iterable[Any]) -> Iterator[Any]:
-    """Yield the `functions_in` callables, and all that lies on the way to them, such as classes and the values of globals."""
-    return reach(code, _links_to_code)
-
-
-def functions_called(code: Sequence[Any]) -> list[FunctionType]:
-    """List the `functions_in` callables, without the methods that none of them names and what only those reach."""
-    names = {"__call__", *map(name_of, code)}
-    while True:
-        reached = reach(code, lambda value: _links_to_code(value) if is_named(value, names) else Links())
-        functions = list(filter(is_users_function, reached))
-        called = [fn for fn in functions if is_named(fn, names)]
-        names.update(*(reading_of(fn.__code__).names for fn in called))
-        if len(called) == sum(is_named(fn, names) for fn in functions):
-            return called
-
-
-def uses_in(functions: Iterable[FunctionType]) -> Iterator[tuple[FunctionType, Use, Any]]:
-    """Yield each use of a variable in some functions, with its function and its present value."""
-    for fn in functions:
-        cells = cells_of(fn)
-        yield from ((fn, use, value_of(use, fn, cells)) for use in reading_of(fn.__code__).uses)
-
-
-def is_named(value: Any, names: set[str]) -> bool:
-    """Return False for the function of a method that has none of these names."""
-    return type(value) is not FunctionType or "." not in _name(value) or value.__name__ in names
-
-
-def is_users_function(value: Any) -> bool:
-    """Return whether a value is a function that is not installed."""
-    return type(value) is FunctionType and is_local(value.__globals__.get("__name__"))
-
-
-def _links_to_code(value: Any) -> Links:
-    """Return the links by which a value leads to the user's code, without going through data."""
-    kind = type(value)
-    if kind is FunctionType:
-        return CALLED | VARIABLES if is_users_function(value) else CALLED
-    if issubclass(kind, type):
-        is_users = isinstance(value.__module__, str) and is_local(value.__module__)
-        return Links({"attribute", "class"} if is_users else ())
-    return CALLED | {"attribute" if issubclass(kind, Wrapper) else "class"}
-
-
-def links_to_data(value: Any) -> Links:
-    """Return the `_links_to_code`, and those into containers and the user's objects."""
-    links: Links = _links_to_code(value) | {"item"}
-    is_record = type(value) is SimpleNamespace or is_local(str(type(value).__module__))
-    return links | {"attribute"} if is_record else links
 
 
 def definitions_in(code: Iterable[Any]) -> Definitions:
@@ -89,7 +31,7 @@ def definitions_of(functions: Iterable[FunctionType]) -> Definitions:
     """Return the `definitions_in` some code, given the `functions_in` it."""
     found: Definitions = set()
     for fn in {id(fn.__code__): fn for fn in functions}.values():
-        found.add((_name(fn), _digest(fn)))
+        found.add((defined_name(fn), _digest(fn)))
         for use in reading_of(fn.__code__).uses:
             if use.scope == "global" and use.name not in fn.__globals__ and not hasattr(builtins, use.name):
                 found.add((use.name, b""))
@@ -101,10 +43,6 @@ def edited_names(was: Definitions, now: Definitions) -> list[str]:
     gone = was - now
     edited = {name for name, _ in gone} & {name for name, _ in now - was}
     return sorted(edited or {name for name, digest in gone if not digest})
-
-
-def _name(fn: FunctionType) -> str:
-    return fn.__code__.co_qualname.rpartition(">.")[2]
 
 
 def _digest(fn: FunctionType) -> bytes:
@@ -182,5 +120,5 @@ def superseded(code: Iterable[Any]) -> list[str]:
         # The functions of an attached run have copies of the globals of the program that submitted it.
         new = _successor(fn, None) or (_successor(fn, main) if fn.__module__ == "__main__" else [])
         if new and new[-1] not in functions and _digest(new[-1]) != _digest(fn):
-            names.add(_name(fn))
+            names.add(defined_name(fn))
     return sorted(names)

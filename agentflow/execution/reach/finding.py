@@ -19,14 +19,22 @@ from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.execution.reach.definitions import code_in, is_named, is_users_function, uses_in
 from agentflow.execution.reach.local_code import SourceLoader, is_local
+from agentflow.execution.reach.search import (
+    Access,
+    Search,
+    accesses_of,
+    is_code,
+    is_named,
+    is_users_class,
+    is_users_function,
+)
 from agentflow.executors.own_modules import module_attribute
-from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_attributes, assigned_globals, reassigned_attributes
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.parameter_writes import writes_first, writes_to
-from agentflow.introspection.reach import ABSENT, SCALARS, members_along
+from agentflow.introspection.reach import ABSENT, SCALARS
 from agentflow.serialization.memo_tokens import follow_memo
 
 FILLABLE: Final = (dict, list, set, deque)
@@ -41,7 +49,7 @@ _DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
 
 
 class ModuleVariable(NamedTuple):
-    """A global of an imported module, or an attribute of a class or a function in it.
+    """Names a global of a module, or an attribute of a class or a function in it, alike in all processes.
 
     Examples
     --------
@@ -140,8 +148,8 @@ def as_it_is_now(value: Any) -> Any:
 # --- What code uses ---------------------------------------------------------------------------------------------
 
 
-class CodeSearch:
-    """The code that some calls reach, which grows as code is found in the values of variables.
+class UsedVariables:
+    """The module variables that some code uses. They grow as further code is found in their values.
 
     Attributes
     ----------
@@ -151,7 +159,8 @@ class CodeSearch:
         The variables that the code writes, as of the latest `new_variables`.
     """
 
-    def __init__(self, roots: Iterable[Any]) -> None:
+    def __init__(self, search: Search, roots: Iterable[Any]) -> None:
+        self._search = search
         self.modules: set[str] = set()
         self.written: dict[ModuleVariable, Written] = {}
         self._code: dict[int, Any] = {}
@@ -174,11 +183,10 @@ class CodeSearch:
 
     def add(self, roots: Iterable[Any]) -> None:
         """Add what some code reaches."""
-        for each in code_in([each for each in roots if id(each) not in self._code]):
-            kind = type(each)
-            is_code = kind in (FunctionType, MEMOIZED, ModuleType) or issubclass(kind, type)
-            if not is_code or id(each) in self._code:
+        for each in self._search.reached(root for root in roots if id(root) not in self._code).code:
+            if id(each) in self._code:
                 continue
+            kind = type(each)
             self._code[id(each)] = each
             self._is_complete = False
             if kind is ModuleType and is_imported(each.__name__):
@@ -186,7 +194,7 @@ class CodeSearch:
             elif is_users_function(each):
                 analysis = reading_of(each.__code__)
                 self._names.update(analysis.names, analysis.strings)
-            elif issubclass(kind, type):
+            elif issubclass(kind, type) and is_users_class(kind):
                 self.add([kind])  # its metaclass, which may keep singletons
             elif kind is FunctionType and type(registry := vars(each).get("registry")) is MappingProxyType:
                 self.add(registry.values())  # the implementations of a `functools.singledispatch` function
@@ -198,11 +206,28 @@ class CodeSearch:
         self._is_complete = True
         self.written = variables_written(self.called)
         # A process must know its own value of a variable before a call assigns it.
-        used = dict.fromkeys([*_variables_used(self.code, self._names), *self.written])
+        used = dict.fromkeys([*self._variables_named(), *self.written])
         new = [variable for variable in used if variable not in self._variables]
         self._variables.update(new)
         self.modules.update(variable.module for variable in new)
         return new
+
+    def _variables_named(self) -> Iterator[ModuleVariable]:
+        """Yield the variables that the code leads to, perhaps several times. Its names select those of classes and modules."""
+        names = self._names
+        for each in self.code:
+            if type(each) is ModuleType:
+                yield from (variable for variable in _whole_module(each, names) if variable.name in names)
+            elif issubclass(type(each), type):
+                yield from _class_attributes(each, names)
+            elif is_users_function(each):
+                yield from _defaults(each)
+                for access in self._search.accesses_of(each):
+                    yield from _variables_of(access, names)
+
+    def of(self, code: Iterable[Any]) -> UsedVariables:
+        """Return the variables of other code in the same submission."""
+        return UsedVariables(self._search, code)
 
     def follow_memos(self) -> None:
         """Have the program's `cache_clear()` of the modules' memoized functions reach other processes from now on."""
@@ -240,52 +265,27 @@ def called_among(functions: Iterable[FunctionType], names: Iterable[str] = ()) -
     return functions_named(own, named)
 
 
-def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
-    """Return the variables that some code uses, without searching their values for further code."""
-    return set(CodeSearch(code).new_variables())
-
-
-def _variables_used(code: Collection[Any], names: Collection[str]) -> Iterator[ModuleVariable]:
-    """Yield the variables that some functions, classes and modules lead to, perhaps several times.
-
-    `names` are all the names in the code that can reach these. They select the attributes of classes and modules.
-    """
-    for each in code:
-        if type(each) is ModuleType:
-            yield from (variable for variable in _whole_module(each, names) if variable.name in names)
-        elif issubclass(type(each), type):
-            yield from _class_attributes(each, names)
-        elif is_users_function(each):
-            yield from _defaults(each)
-            for _, use, value in uses_in([each]):
-                yield from _variables_of_use(each, use, value, names)
-
-
-def _variables_of_use(
-    fn: FunctionType, use: Use, value: Any, names: Collection[str]
-) -> Iterator[ModuleVariable]:
+def _variables_of(access: Access, names: Collection[str]) -> Iterator[ModuleVariable]:
+    fn, use = access.fn, access.use
     if use.path is None:  # an import statement; what it binds has uses of its own
         return
     is_built_in = use.name not in fn.__globals__ and hasattr(builtins, use.name)
     if use.scope == "global" and not is_built_in and _is_ordinary(use.name) and (module := module_of(fn)):
         yield ModuleVariable(module, (use.name,))
-    if value is globals and (module := module_of(fn)):
+    if access.value is globals and (module := module_of(fn)):
         yield from _whole_module(sys.modules[module], names)
-    members = members_along(value, use.path)
-    for (owner, _), name in zip(members, use.path, strict=False):
+    for owner, name in access.members:
         if is_imported(owner.__name__) and _is_ordinary(name):
             yield ModuleVariable(owner.__name__, (name,))
-    last = members[-1][1] if members else value
-    if type(last) is ModuleType:  # as in `getattr(config, name)`
-        yield from _whole_module(last, names)
+    if type(access.target) is ModuleType:  # as in `getattr(config, name)`
+        yield from _whole_module(access.target, names)
 
 
 def _whole_module(module: ModuleType, names: Collection[str]) -> Iterator[ModuleVariable]:
     """Yield all data of a module, and the functions and classes that are named."""
     if is_imported(module.__name__):
         for name, value in vars(module).copy().items():
-            is_code = type(value) in (FunctionType, MEMOIZED, ModuleType) or issubclass(type(value), type)
-            if _is_ordinary(name) and (name in names or not is_code):
+            if _is_ordinary(name) and (name in names or not is_code(value)):
                 yield ModuleVariable(module.__name__, (name,))
 
 
@@ -365,7 +365,7 @@ def _filled_by(fn: FunctionType) -> set[ModuleVariable]:
     names = _names_filled(fn.__code__)
     if not names:
         return set()
-    used = set(_variables_used([fn], names))
+    used = {variable for access in accesses_of(fn) for variable in _variables_of(access, names)}
     for owner in _owners_in(fn, is_assigned_to=False):
         used |= {ModuleVariable(owner.module, (*owner.path, name)) for name in names}
     return {each for each in used if each.name in names and issubclass(type(each.read()), FILLABLE)}
@@ -383,12 +383,10 @@ def _owners_in(fn: FunctionType, *, is_assigned_to: bool = True) -> Iterator[Mod
     """
     if fn.__code__.co_varnames[:1] == ("cls",) and (module := module_of(fn)):
         yield ModuleVariable(module, tuple(fn.__qualname__.split(".")[:-1]))
-    for _, use, value in uses_in([fn]):
-        path = use.path or ()
-        members = members_along(value, path)
-        if use.path is None or (is_assigned_to and len(members) < len(path)):
+    for access in accesses_of(fn):
+        if access.use.path is None or (is_assigned_to and access.attributes):
             continue
-        owner = members[-1][1] if members else value
+        owner = access.target
         if type(owner) is ModuleType and is_imported(owner.__name__):
             yield ModuleVariable(owner.__name__, ())
         elif issubclass(type(owner), type) and (variable := variable_of(owner)):

@@ -9,8 +9,8 @@ import sys
 import weakref
 from typing import Any, Final, NamedTuple
 
-from agentflow.execution.reach.definitions import links_to_data
 from agentflow.execution.reach.plain_data import NOT_PLAIN, PlainParts, is_record, plain_parts
+from agentflow.execution.reach.search import links_to_data
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import reach
 

@@ -23,10 +23,10 @@ from typing import Any, Final
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.values.plain_data import are_immutable
-from agentflow.execution.reach.definitions import is_users_function, links_to_data
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import Search, is_users_function, links_to_data
 from agentflow.execution.reach.wrappers import Wrapper
-from agentflow.introspection.reach import CONTAINERS, SCALARS, parts_of, walk
+from agentflow.introspection.reach import CONTAINERS, SCALARS, walk
 from agentflow.objects.small_results import MAX_BYTES
 from agentflow.serialization.constants import Constants, constant_for
 from agentflow.serialization.pickling import is_found_by_name
@@ -44,7 +44,7 @@ _AUTOMATIC_NAME: Final = re.compile(r"_i*\d*|__\w*")
 """The globals that the user has not defined: IPython's history, such as `_`, `_3` and `_i3`, and those like `__name__`."""
 
 
-def constants_in(calls: Sequence[Call], *, with_namespace: bool = False) -> Constants:
+def constants_in(search: Search, calls: Sequence[Call], *, with_namespace: bool = False) -> Constants:
     """Return the constants in the variables, attributes and arguments that some calls reach, but not in a map's items.
 
     `with_namespace` adds the short constants among the globals that the functions do not mention. A call may still get
@@ -56,13 +56,13 @@ def constants_in(calls: Sequence[Call], *, with_namespace: bool = False) -> Cons
     >>> MISSING = "<missing>"
     >>> def lookup(key):
     ...     return {}.get(key, MISSING)
-    >>> constants_in([Call(lookup, (1,))]).values
+    >>> constants_in(Search(), [Call(lookup, (1,))]).values
     ['<missing>']
     """
     if type(calls) is CallColumns:
         calls = [calls.shared]
     roots = [part for call in calls for part in (call.fn, *call.args, *call.kwargs.values())]
-    reached = list(itertools.islice(walk(roots, _LimitedSearch().parts_of, id), MAX_OBJECTS))
+    reached = list(itertools.islice(walk(roots, _LimitedSearch(search).parts_of, id), MAX_OBJECTS))
     values = list(filter(_is_constant, reached))
     if with_namespace:
         values += itertools.islice(_short_globals(reached), MAX_ITEMS)
@@ -73,7 +73,8 @@ def constants_in(calls: Sequence[Call], *, with_namespace: bool = False) -> Cons
 class _LimitedSearch:
     """Lists the parts of objects for one search, which enters containers until it has used up `MAX_ITEMS`."""
 
-    def __init__(self) -> None:
+    def __init__(self, search: Search) -> None:
+        self._search = search
         self._items_left = MAX_ITEMS
 
     def parts_of(self, value: Any) -> list[Any]:
@@ -85,7 +86,7 @@ class _LimitedSearch:
             if len(value) > self._items_left:
                 return []
             self._items_left -= len(value)
-        parts = parts_of(value, links_to_data(value))
+        parts = self._search.parts_of(value, links_to_data(value))
         return [part.value for part in parts if not str(part.name).startswith("__")]  # such as `__doc__`
 
 

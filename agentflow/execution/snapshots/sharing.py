@@ -7,8 +7,7 @@ Under `executor="auto"`, each thread and each process has a copy of the function
 - Modules. A thread shares them with the program, and a process imports its own.
 
 A call must give the same answer on both, so `placer` asks what the calls use of either, on the submitting thread. The
-answers come from reading bytecode, in which a `Use` is one mention of a variable with the attributes after it: in
-`helpers.log.append(x)`, its name is "helpers" and its path is `("log", "append")`. Code is *sent by value* if a process
+answers come from reading bytecode, in which an `Access` is one use of a variable. Code is *sent by value* if a process
 cannot import it, and `is_local` if it is the user's own and not installed.
 """
 
@@ -19,14 +18,12 @@ import inspect
 import logging
 from collections.abc import Iterator, Sequence
 from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from agentflow.execution.reach.definitions import functions_in, uses_in
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import Access, Reached, Search
 from agentflow.execution.task_context.copied_variables import is_sent_by_value
-from agentflow.introspection.code_reading import Use, reading_of
-from agentflow.introspection.parameter_writes import WRITES
-from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name, members_along
+from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name
 from agentflow.objects.sizes import is_pandas
 
 _MODULES_WITHOUT_REGISTRY: Final = ("abc", "builtins", "enum", "typing")
@@ -45,21 +42,21 @@ class ClassAndModuleState:
     >>> __name__ = "__main__"  # as in a notebook
     >>> class Client:
     ...     pause = 0.5
-    >>> ClassAndModuleState([Client]).describe_class_data()
+    >>> ClassAndModuleState(Search(), [Client]).describe_class_data()
     '`pause` of the class Client'
     """
 
-    def __init__(self, code: Sequence[Any]) -> None:
+    def __init__(self, search: Search, code: Sequence[Any]) -> None:
+        self._search = search
         self._users_code = [
             obj for obj in code if isinstance(obj, FunctionType | type) and is_local(obj.__module__)
         ]
         sent_by_value = list(filter(is_sent_by_value, self._users_code))
         self._sent_classes = [obj for obj in sent_by_value if isinstance(obj, type)]
         self._sent_functions = [obj for obj in sent_by_value if type(obj) is FunctionType]
-        functions = functions_in(code)
-        self._uses = list(uses_in(functions))
-        """Each use of a variable: the function, the `Use`, and the variable's value."""
-        self._mentioned_names = {name for fn in functions for name in reading_of(fn.__code__).names}
+        reached = search.reached(code)
+        self._accesses = reached.accesses
+        self._mentioned_names = reached.names
 
     # --- Classes --------------------------------------------------------------------------------------------
 
@@ -69,7 +66,7 @@ class ClassAndModuleState:
         If there is one, each thread needs its own copies of the classes.
         """
         for cls in self._sent_classes:
-            names = [*self._attributes_read(cls), *_variables_of_methods(cls)]
+            names = [*self._attributes_read(cls), *_variables_of_methods(self._search.reached([cls]))]
             if names:
                 return f"`{names[0]}` of the class {cls.__name__}"
         return ""
@@ -94,7 +91,7 @@ class ClassAndModuleState:
         """
         if issubclass(cls, enum.Enum):
             return
-        read_on_class = {use.path[0] for _, use, value in self._uses if value is cls and use.path}
+        read_on_class = {each.use.path[0] for each in self._accesses if each.value is cls and each.use.path}
         fields = getattr(cls, "__dataclass_fields__", ())
         has_base = cls.__bases__ != (object,)
         for name, value in vars(cls).items():
@@ -122,9 +119,9 @@ class ClassAndModuleState:
             return class_data
         copies_helpers = len(self._sent_functions) > 1  # one is the called function itself
         if copies_classes or copies_helpers:
-            for _, use, value in self._uses:
-                if _is_pickler(use, value):
-                    return f"the code that {value.__name__} saves"
+            for access in self._accesses:
+                if _is_pickler(access):
+                    return f"the code that {access.value.__name__} saves"
         return ""
 
     # --- Modules --------------------------------------------------------------------------------------------
@@ -140,22 +137,17 @@ class ClassAndModuleState:
             if not is_sent_by_value(code):
                 outermost_name = code.__qualname__.partition(".")[0]  # for a method, its class
                 found.append((code.__module__, outermost_name))
-        for _, use, value in self._uses:
-            path = use.path or ()
-            # `members_along` gives a (module, member) pair for each leading name of the path that is looked up in a
-            # module. For `helpers.log.append`, that is only `(helpers, helpers.log)`.
-            for (module, _member), name in zip(members_along(value, path), path, strict=False):
-                if is_local(module.__name__):
-                    found.append((module.__name__, name))
+        for access in self._accesses:
+            found += [(module.__name__, name) for module, name in access.members if is_local(module.__name__)]
         return list(dict.fromkeys(found))
 
     def imports(self) -> list[str]:
         """List the modules of the `import` statements inside the functions, if the program has imported them too."""
         found = []
-        for fn, use, module in self._uses:
-            is_import_statement = use.path is None  # any other use has a tuple, which may be empty
-            if is_import_statement and module is not ABSENT:
-                found.append(imported_name(use, fn))
+        for access in self._accesses:
+            is_import_statement = access.use.path is None  # any other use has a tuple, which may be empty
+            if is_import_statement and access.value is not ABSENT:
+                found.append(imported_name(access.use, access.fn))
         return found
 
     def write_only_module_variable(self) -> str:
@@ -176,17 +168,16 @@ class ClassAndModuleState:
         """
         written = []
         read = set()
-        for fn, use, value in self._uses:
-            access = _access_of(use, value)
-            is_in_imported_module = access.is_through_module or not is_sent_by_value(fn)
-            if not access.is_write:
+        for access in self._accesses:
+            is_in_imported_module = bool(access.members) or not is_sent_by_value(access.fn)
+            if not _writes_data(access):
                 read.add(access.name)
             elif is_in_imported_module:
                 written.append(access.name)
         return next((name for name in written if name not in read), "")
 
 
-def namespaces_in(code: Sequence[Any]) -> set[type]:
+def namespaces_in(reached: Reached) -> set[type]:
     """Return the *namespaces*: classes that only hold settings, and that some code uses only as in `Config.rate`.
 
     The snapshot copies such a class like any other global, so threads need no copies of the other classes for it.
@@ -196,30 +187,30 @@ def namespaces_in(code: Sequence[Any]) -> set[type]:
     >>> __name__ = "__main__"  # as in a notebook
     >>> class Config:
     ...     rate = 2
-    >>> namespaces_in([lambda x: Config.rate * x]) == {Config}
+    >>> namespaces_in(Search().reached([lambda x: Config.rate * x])) == {Config}
     True
 
     Any other use may depend on the identity of the class:
 
-    >>> namespaces_in([lambda x: isinstance(x, Config) and Config.rate])
+    >>> namespaces_in(Search().reached([lambda x: isinstance(x, Config) and Config.rate]))
     set()
     """
     used_for_attribute = set()
     used_itself = set()
-    for _, use, value in uses_in(functions_in(code)):
-        if type(value) is not type:
+    for access in reached.accesses:
+        if type(access.value) is not type:
             continue
-        if use.path:
-            used_for_attribute.add(value)
+        if access.use.path:
+            used_for_attribute.add(access.value)
         else:
-            used_itself.add(value)
+            used_itself.add(access.value)
     return set(filter(_holds_only_settings, used_for_attribute - used_itself))
 
 
 # --- Helpers for classes ----------------------------------------------------------------------------------------
 
 
-def _variables_of_methods(cls: type) -> Iterator[str]:
+def _variables_of_methods(of_class: Reached) -> Iterator[str]:
     """Yield the program's variables that the methods of a class use, also through the functions that they call.
 
     ::
@@ -229,12 +220,13 @@ def _variables_of_methods(cls: type) -> Iterator[str]:
             return fetch(BASE_URL + page,   # yes: `BASE_URL`
                          Config.timeout)    # yes: `Config`, which only holds settings
     """
-    for fn, use, value in uses_in(filter(is_sent_by_value, functions_in([cls]))):
+    for access in of_class.accesses:
+        fn, use, value = access.fn, access.use, access.value
         # For `tags: list = field(default_factory=list)`, a dataclass generates an `__init__` with variables of its own.
         is_generated = fn.__code__.co_qualname.startswith("__create_fn__")
         is_variable = use.scope == "closure" or use.name in fn.__globals__  # not a built-in
         is_users_variable = is_variable and not is_generated and not _is_special(use.name)
-        if is_users_variable and (_is_data(value) or _holds_only_settings(value)):
+        if is_users_variable and is_sent_by_value(fn) and (_is_data(value) or _holds_only_settings(value)):
             yield use.name
 
 
@@ -250,11 +242,9 @@ def _can_be_defined_again(cls: type) -> bool:
     return not any(map(may_have_registry, [*bases_with_hook, metaclass]))
 
 
-def _is_pickler(use: Use, value: Any) -> bool:
-    """Return whether a use of a variable with this value names one of the `_PICKLERS`."""
-    if type(value) is not ModuleType or not use.path:
-        return False
-    return ".".join([value.__name__, *use.path]) in _PICKLERS
+def _is_pickler(access: Access) -> bool:
+    """Return whether an access names one of the `_PICKLERS`."""
+    return bool(access.members) and ".".join([access.value.__name__, *(access.use.path or ())]) in _PICKLERS
 
 
 def _holds_only_settings(value: Any) -> bool:
@@ -284,28 +274,10 @@ def _is_data(value: Any) -> bool:
 # --- Helpers for modules ----------------------------------------------------------------------------------------
 
 
-class _Access(NamedTuple):
-    """What one `Use` does to a variable."""
-
-    name: str
-    """The variable, without its module: "seen" for `helpers.seen.append(x)`."""
-    is_through_module: bool
-    is_write: bool
-    """Whether it writes to a container, a number or an array. Every other use counts as a read."""
-
-
-def _access_of(use: Use, value: Any) -> _Access:
-    """Interpret a use of a variable that has this value."""
-    name = use.name
-    attributes = use.path or ()
-    members = members_along(value, attributes)
-    if members:  # skip the modules, so that `helpers.seen.append` becomes `seen.append`
-        _, value = members[-1]
-        name = attributes[len(members) - 1]
-        attributes = attributes[len(members) :]
-    calls_writing_method = bool(attributes) and attributes[0] in WRITES
-    # `is_store` covers `count += 1` as well as `seen[key] = 1`.
-    writes_built_in = (use.is_store or calls_writing_method) and isinstance(value, (*CONTAINERS, int, float))
+def _writes_data(access: Access) -> bool:
+    """Return whether an access writes to a container, a number or an array. Every other counts as a read."""
+    target = access.target
+    if isinstance(target, (*CONTAINERS, int, float)):
+        return access.is_write
     # The methods of arrays do not count: `frame.add(1)` returns a new DataFrame.
-    writes_array = use.is_store and (is_pandas(value) or type(value).__name__ == "ndarray")
-    return _Access(name, is_through_module=bool(members), is_write=writes_built_in or writes_array)
+    return access.use.is_store and (is_pandas(target) or type(target).__name__ == "ndarray")

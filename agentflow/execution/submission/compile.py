@@ -43,6 +43,7 @@ from agentflow.execution.cache.observing.hints import Hints
 from agentflow.execution.cache.reused_items import ReusedItems
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
+from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
 from agentflow.execution.submission.joint_options import with_joints
@@ -179,7 +180,7 @@ class CallTable:
             calls: Any = self.calls
             if type(calls) is not CallColumns:
                 calls = list(filter(None, _one_of_each(calls, function_numbers(calls))))
-            self._constants = constants_in(calls, with_namespace=True).values
+            self._constants = constants_in(Search(), calls, with_namespace=True).values
         return self._constants
 
     def count_readers(self, at: int) -> int:
@@ -629,7 +630,9 @@ def compile_growth(
     table.settings = _with_seeds(settings._replace(seeds=None, watch=None, shared_draws=None), flow, table)
     arguments, table.with_generators = table.with_generators, []
     variables = (
-        taken_as_variables(table.calls, graph.ids, graph.functions, lambda _: True) if has_copies else []
+        taken_as_variables(table.calls, graph.ids, graph.functions, lambda _: True, Search())
+        if has_copies
+        else []
     )
     submission = Submission(EarlierRuns(), is_cached=is_cached and not table.settings.seeds)
     table.settings = table.settings._replace(shared_draws=shared_draws(arguments, variables, submission))

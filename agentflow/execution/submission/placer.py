@@ -40,8 +40,8 @@ from agentflow.execution.placement.function_placement import (
     RunsOn,
     Variables,
 )
-from agentflow.execution.reach.definitions import functions_in
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import Search
 from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.snapshots.blobs import Blobs
 from agentflow.execution.snapshots.call_constants import constants_in
@@ -80,7 +80,9 @@ class Placer:
         self._latest_files: list[TemporaryValue] = []
         """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
 
-    def place(self, run: SubmitRun | Grown, table: CallTable, parent: Placements | None = None) -> None:
+    def place(
+        self, run: SubmitRun | Grown, table: CallTable, search: Search, parent: Placements | None = None
+    ) -> None:
         """Set `table.placements`, or raise if an `executor=` cannot be honoured.
 
         For a workflow that a task has returned, `run` is a `Grown`, and `parent` has the placements of that task's
@@ -90,7 +92,7 @@ class Placer:
             return
         earlier_classes: dict[int, type] = {}
         own = [
-            self._new_placement(run, table, positions, earlier_classes)
+            self._new_placement(run, table, positions, search, earlier_classes)
             for positions in _group_calls(run, table)
             if _calls_users_function(run, table, positions[0])
         ]
@@ -104,16 +106,19 @@ class Placer:
         """Repeat steps 3 and 4 before tasks run again, because the user may have corrected a global or a helper."""
         if table.placements is None:
             return
+        search = Search()
         earlier_classes: dict[int, type] = {}
         for placement in table.placements.own:
             if not placement.takes_snapshot:
                 continue
             placement.drop_snapshot()
-            capture = self._capture(placement, table, earlier_classes)
+            capture = self._capture(placement, table, search, earlier_classes)
             if capture is None:
                 continue
             if placement.asked == "auto":
-                self._prepare_auto(placement, capture, table.settings.initializer, is_as_submitted=False)
+                self._prepare_auto(
+                    placement, capture, search, table.settings.initializer, is_as_submitted=False
+                )
             else:
                 placement.set_snapshot(capture, is_as_submitted=False)
 
@@ -127,6 +132,7 @@ class Placer:
         run: SubmitRun | Grown,
         table: CallTable,
         positions: Sequence[int],
+        search: Search,
         earlier_classes: dict[int, type],
     ) -> FunctionPlacement:
         """Take steps 2 to 4 for one group of calls. Its first call stands for all."""
@@ -157,11 +163,11 @@ class Placer:
         if not placement.takes_snapshot:
             return placement
 
-        capture = self._capture(placement, table, earlier_classes)
+        capture = self._capture(placement, table, search, earlier_classes)
         if capture is None:
             return placement
         if asked == "auto":
-            self._prepare_auto(placement, capture, table.settings.initializer, is_as_submitted=True)
+            self._prepare_auto(placement, capture, search, table.settings.initializer, is_as_submitted=True)
         else:
             # The calls see the variables as they were at submission only if all of them use the snapshot. A worker's
             # thread, or another machine, gets the variables as they are when its call starts.
@@ -174,7 +180,7 @@ class Placer:
     # --- Step 3: the snapshot -------------------------------------------------------------------------------
 
     def _capture(
-        self, placement: FunctionPlacement, table: CallTable, earlier_classes: dict[int, type]
+        self, placement: FunctionPlacement, table: CallTable, search: Search, earlier_classes: dict[int, type]
     ) -> Capture | None:
         """Pickle the function of a placement. If that fails, apply `_handle_unpicklable` and return None.
 
@@ -184,7 +190,7 @@ class Placer:
         has_all_calls = len(placement.positions) == len(table.calls)
         calls: Any = table.calls if has_all_calls else table.calls_at([*placement.positions])
         try:
-            capture = self._pickle(calls, earlier_classes, is_auto=placement.asked == "auto")
+            capture = self._pickle(calls, search, earlier_classes, is_auto=placement.asked == "auto")
         except Exception as error:  # a class's own `__reduce__` may raise anything
             _handle_unpicklable(placement, calls[0], error)
             return None
@@ -194,11 +200,14 @@ class Placer:
                 f"{placement.name} uses {contents.incomplete}, so the calls in processes do not see it; "
                 f'{CREATE_IN_TASK}, or write executor="threads"'
             )
-        earlier_classes |= {key: code for key, code in contents.code.items() if _is_class_with_methods(code)}
+        earlier_classes |= {
+            key: code for key, code in contents.code.items() if _is_class_with_methods(code, search)
+        }
         if capture.snapshot and capture.snapshot.files:
             self._latest_files = capture.snapshot.files
         initializer = table.settings.initializer
         offered = self._module_offers.take(
+            search,
             contents.code.values(),
             initializer.call if initializer else None,
             takes_results=calls[-1].has_handles,
@@ -206,7 +215,9 @@ class Placer:
         )
         return capture._replace(offered=offered)
 
-    def _pickle(self, calls: Sequence[Call], earlier_classes: dict[int, type], *, is_auto: bool) -> Capture:
+    def _pickle(
+        self, calls: Sequence[Call], search: Search, earlier_classes: dict[int, type], *, is_auto: bool
+    ) -> Capture:
         """Search some calls and take their snapshot, or raise.
 
         It is stricter for "auto", which can still stay on threads, and must find out now whether it has to.
@@ -219,11 +230,11 @@ class Placer:
             contents.passed |= earlier_classes
         if is_auto:
             # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
-            settings_classes = namespaces_in(contents.objects)
+            settings_classes = namespaces_in(search.reached(contents.objects))
             contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
         # A constant is an object that must keep its identity in pickles, such as a sentinel; see `call_constants`.
         # Only the first call is searched, since each constant is put into the memo for every result's pickle.
-        constants = constants_in(calls[:1])
+        constants = constants_in(search, calls[:1])
         # `objects` are what the snapshot has to contain: the callees, and the code and sentinels in the arguments.
         if not contents.objects and not constants:
             return Capture(contents, constants, snapshot=None)
@@ -241,6 +252,7 @@ class Placer:
         self,
         placement: FunctionPlacement,
         capture: Capture,
+        search: Search,
         initializer: Initializer | None,
         *,
         is_as_submitted: bool,
@@ -262,7 +274,7 @@ class Placer:
         its own copy.
         """
         code = list(capture.contents.code.values())
-        state = ClassAndModuleState(code)
+        state = ClassAndModuleState(search, code)
         class_data = state.describe_class_data()
         needs = Needs(
             imports=[*state.imports(), *_loaded_libraries(capture.contents)],
@@ -454,9 +466,9 @@ def _culprit(call: Call, error: Exception) -> str:
     return "an argument or a variable"
 
 
-def _is_class_with_methods(code: Any) -> bool:
+def _is_class_with_methods(code: Any, search: Search) -> bool:
     """Return whether this is a class with methods that a process cannot import, such as one defined in a notebook."""
-    return isinstance(code, type) and is_sent_by_value(code) and bool(functions_in([code]))
+    return isinstance(code, type) and is_sent_by_value(code) and bool(search.reached([code]).functions)
 
 
 def _loaded_libraries(contents: CallContents) -> list[str]:

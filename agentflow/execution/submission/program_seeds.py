@@ -10,18 +10,16 @@ import random
 import re
 import sys
 import traceback
-from collections.abc import Sequence
 from types import BuiltinMethodType, FunctionType, MethodType
 from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
 from agentflow.execution.global_state.numpy_generator import NUMPY
-from agentflow.execution.reach.definitions import functions_in, uses_in
 from agentflow.execution.reach.pauses import only_pauses
+from agentflow.execution.reach.search import Reached
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import given_seed, module_of_generator
-from agentflow.introspection.reach import members_along
 
 _SAMPLERS: Final = frozenset({"rvs", "sample", "train_test_split"})
 """SciPy, pandas and scikit-learn draw from NumPy's generator in these, unless they get a `random_state`."""
@@ -30,30 +28,30 @@ _SEEDING_NAME: Final = re.compile(r"(?:\b|_)seed(?:\b|_)|^set_?state$")
 _SEEDING_LINE: Final = re.compile(r"(?:[^\s#][^#]*; *)?random\.seed\((?!\)|None)")
 
 
-def seeded_generators_in(functions: Sequence[FunctionType], roots: Sequence[Any]) -> dict[str, bool]:
-    """Return the seeded generators from which functions may draw, each with whether they call it themselves.
+def seeded_generators_in(called: Reached, reached: Reached) -> dict[str, bool]:
+    """Return the seeded generators from which the `called` functions may draw, each with whether they call it themselves.
 
-    There are none if any code that their `roots` reach sets a seed.
+    There are none if any function that is `reached` sets a seed, even a method that no code names.
     """
+    functions = called.functions
     found: dict[str, bool] = {}
     variables: dict[str, set[str]] = {}
     for fn in functions:
         reading = reading_of(fn.__code__)
         if not _SAMPLERS.isdisjoint(reading.names) and "random_state" not in reading.strings:
             found[NUMPY] = False
-    for _, use, value in uses_in(functions):
-        members = members_along(value, use.path or ())
-        if generator := _generator_of(members[-1][1] if members else value):
-            variables.setdefault(generator, set()).add(use.name)
+    for access in called.accesses:
+        if generator := _generator_of(access.target):
+            variables.setdefault(generator, set()).add(access.use.name)
     found |= {name: True for name, names in variables.items() if not only_pauses(functions, names)}
     found = {name: is_direct for name, is_direct in found.items() if is_seeded(name)}
-    return {} if found and any(map(_sets_seed, functions_in(roots))) else found
+    return {} if found and any(map(_sets_seed, reached.functions)) else found
 
 
-def seeded_objects_in(functions: Sequence[FunctionType]) -> dict[str, Any]:
+def seeded_objects_in(called: Reached) -> dict[str, Any]:
     """Return the generators from `default_rng(seed)` that functions use, by their variables."""
-    seeded = {use.name: rng for _, use, rng in uses_in(functions) if given_seed(rng) is not None}
-    return {name: rng for name, rng in seeded.items() if not only_pauses(functions, {name})}
+    seeded = {each.use.name: each.value for each in called.accesses if given_seed(each.value) is not None}
+    return {name: rng for name, rng in seeded.items() if not only_pauses(called.functions, {name})}
 
 
 def is_seeded(generator: str) -> bool:

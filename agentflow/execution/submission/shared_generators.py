@@ -22,6 +22,7 @@ from agentflow.core.scheduling import Call
 from agentflow.core.task_ids import ParsedId
 from agentflow.core.values.references import other_references
 from agentflow.execution.global_state.streams import stream_of
+from agentflow.execution.reach.search import Search
 from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.task_context.call_streams import (
@@ -99,6 +100,7 @@ def taken_as_variables(
     tasks: Sequence[TaskId],
     functions: Sequence[int],
     has_copies: Callable[[int], bool],
+    search: Search,
 ) -> list[Taken]:
     """Return the variables that hold generators, of the functions whose calls get copies of them.
 
@@ -107,22 +109,23 @@ def taken_as_variables(
     positions: dict[int, Any] = defaultdict(list) if functions else {0: range(len(calls))}
     for position, number in enumerate(functions):
         positions[number].append(position)
-    search = _VariableSearch(calls, tasks)
+    found = _GeneratorVariables(calls, tasks, search)
     for of_function in filter(None, positions.values()):
         # The closures of a function, or the objects of a method, are alike in whether they have generators.
-        if has_copies(of_function[0]) and search.variables_of(of_function[0]):
+        if has_copies(of_function[0]) and found.variables_of(of_function[0]):
             for position in of_function:
-                search.add(position)
-    return [each for each in search.taken.values() if each.takers]
+                found.add(position)
+    return [each for each in found.taken.values() if each.takers]
 
 
-class _VariableSearch:
+class _GeneratorVariables:
     """Collects the variables of a workflow's calls that hold generators."""
 
-    def __init__(self, calls: Sequence[Call | None], tasks: Sequence[TaskId]) -> None:
+    def __init__(self, calls: Sequence[Call | None], tasks: Sequence[TaskId], search: Search) -> None:
         self.taken: dict[int, Taken] = {}
         """By the `id` of a variable's value."""
         self._calls, self._tasks = calls, tasks
+        self._search = search
         self._of_code: dict[tuple[int, ...], list[Taken]] = {}
 
     def add(self, position: int) -> None:
@@ -139,7 +142,7 @@ class _VariableSearch:
         passed = [each for each in (*call.args, *call.kwargs.values()) if type(each) is FunctionType]
         key = tuple(map(id, (callee, *passed)))
         if key not in self._of_code:
-            variables = CopiedVariables(callee, passed, Copied.MODULES).variables
+            variables = CopiedVariables(callee, passed, Copied.MODULES, self._search).variables
             values = {id(value): value for value in (variable.read() for variable in variables)}
             for at in values.keys() - self.taken.keys():
                 self.taken[at] = Taken(generators_in(values[at], limit=SEARCHED_OBJECTS), [])

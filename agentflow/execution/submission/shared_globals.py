@@ -19,9 +19,9 @@ import pickle
 import threading
 import weakref
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from functools import cached_property, partial
+from functools import partial
 from types import FunctionType
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 
 from agentflow.core.control.commands import SubmitRun
 from agentflow.core.scheduling import Call
@@ -30,12 +30,7 @@ from agentflow.core.task_ids import ParsedId
 from agentflow.errors.suspect_results import SuspectResults
 from agentflow.execution.global_state.hooks import STATES
 from agentflow.execution.placement.function_placement import Variables
-from agentflow.execution.reach.definitions import (
-    functions_called,
-    is_named,
-    is_users_function,
-    uses_in,
-)
+from agentflow.execution.reach.search import Reached, Search, is_users_function
 from agentflow.execution.reach.wrappers import function_in
 from agentflow.execution.submission.assignments import Assignments, AssignmentWatch, FunctionWatch
 from agentflow.execution.submission.compile import CallTable, options_at, two_of_each
@@ -44,14 +39,16 @@ from agentflow.execution.submission.settings_dicts import (
     keys_overwritten,
     keys_read,
 )
-from agentflow.execution.submission.watched_variables import Place, differ, places_read
+from agentflow.execution.submission.watched_variables import differ, places_read
 from agentflow.ids import AttemptId
 from agentflow.introspection.code_reading import reading_of
-from agentflow.introspection.reach import cells_of, value_of, walk
+from agentflow.introspection.reach import walk
 from agentflow.task_output.task_warnings import show_filtered
 
 CHECKED_CALLS: Final = 64
 """Models and generators are compared after this many calls of a function, and then after one call in this many."""
+
+_T = TypeVar("_T")
 
 _FITS: Final = frozenset({"fit", "fit_predict", "fit_transform", "partial_fit", "set_params"})
 
@@ -93,30 +90,29 @@ class SharedGlobals:
         self._latest: Callable[[], GlobalsWatch | None] = lambda: None
 
     def watch(
-        self, run: SubmitRun, table: CallTable, reached: list[FunctionType], *, may_fail: bool
+        self, run: SubmitRun, table: CallTable, search: Search, reached: Reached, *, may_fail: bool
     ) -> GlobalsWatch:
         """Return the watch of a run, and add it to the table if the calls have to report to it.
 
-        `reached` has the user's functions that the submission has found in its calls.
+        `search` is that of the submission, and `reached` is its record of all calls.
         A run `may_fail` for an assignment unless it is a part of a stream or the like, which submits again by itself.
         """
         watch, earlier = GlobalsWatch(run.functions, AssignmentWatch(self.assignments)), self._latest()
         self._latest = weakref.ref(watch)
         if len(table.calls) == 1 and (call := table.calls[0]) is not None:
             # A single call gets warnings only in a loop of submissions, while the one before it is unfinished.
-            code = earlier and earlier.single
-            if code and code.fn is call.fn:
-                watch.single = code
-                self._add_variables(watch, code, table, 0, may_fail=may_fail, may_warn=True)
+            previous = earlier.single if earlier else None
+            is_in_loop = previous is not None and previous.fn is call.fn
+            watch.single = previous if previous and is_in_loop else _Findings(call.fn, {})
+            code = _Code(call, search, watch.single, reached)
+            self._add_variables(watch, code, table, 0, may_fail=may_fail, may_warn=is_in_loop)
+            if is_in_loop:
                 self._add(watch, code, run, table, 0, is_concurrent=True)
-            else:
-                watch.single = _Code(call, reached)
-                self._add_variables(watch, watch.single, table, 0, may_fail=may_fail, may_warn=False)
         else:
             has_several = len(table.calls) - len(run.sources) > 1
             for at, is_concurrent in _first_calls(run):
                 if (call := table.calls[at]) is not None:
-                    code = _Code(call)
+                    code = _Code(call, search, _Findings(call.fn, {}))
                     self._add_variables(watch, code, table, at, may_fail=may_fail, may_warn=has_several)
                     if has_several:
                         self._add(watch, code, run, table, at, is_concurrent=is_concurrent)
@@ -130,9 +126,10 @@ class SharedGlobals:
         """Watch the variables that the call at a position reads. An initializer may assign them."""
         if not (may_fail or may_warn) or table.settings.initializer or self._has_copies(table, at):
             return
-        variables = self.assignments.variables_at(code.places, code.roots, code.functions, may_fail=may_fail)
+        places, functions = places_read(code.called), code.called.functions
+        variables = self.assignments.variables_at(places, code.roots, functions, may_fail=may_fail)
         if variables:
-            warn = partial(self._warn, code) if may_warn else None
+            warn = partial(self._warn, code.fn, functions[0]) if may_warn else None
             watch.variables.functions[watch.number_of(at)] = FunctionWatch(name_of(code.fn), variables, warn)
 
     def _has_copies(self, table: CallTable, at: int) -> bool:
@@ -151,12 +148,13 @@ class SharedGlobals:
     ) -> None:
         """Watch the function of the call at a position."""
         # An initializer may assign the variables or seed the generators.
-        if table.settings.initializer or not code.functions:
+        if table.settings.initializer or not code.called.functions:
             return
-        warn, seeds = partial(self._warn, code), table.settings.seeds
+        warn = partial(self._warn, code.fn, code.called.functions[0])
+        seeds = table.settings.seeds
         # The cache has its own warning of draws.
         is_covered = (seeds and seeds.find(at)) or (table.cache and at not in run.uncached)
-        generators = code.generators if is_concurrent and not is_covered else {}
+        generators = code.find(_generators) if is_concurrent and not is_covered else {}
         # The other processes have copies of the variables, and their draws are not seen.
         if self._has_copies(table, at):
             for name in filter(generators.get, generators):
@@ -170,23 +168,23 @@ class SharedGlobals:
         suspects = [
             _Suspect(STATES[name], operator.eq, 1, partial(warn, _DRAWN, name)) for name in generators
         ]
-        for name, rng in code.own_generators.items():
+        for name, rng in code.find(_own_generators).items():
             suspects.append(
                 _Suspect(partial(pickle.dumps, rng), operator.eq, 1, partial(warn, _SHARED, name))
             )
-        for name, model in code.models.items():
+        for name, model in code.find(_models).items():
             suspects.append(
                 _Suspect(model.attributes, _are_same, model.changes, partial(warn, _REFITTED, name))
             )
-        for name, read in code.overwritten.items():
+        for name, read in code.find(_overwritten).items():
             # Calls that all write the same value make one change.
             suspects.append(_Suspect(read, _are_equal, 2, partial(warn, _OVERWRITTEN, name), is_early=True))
         if suspects and self._count_slots(options.group) > 1:
             watch.suspects[number] = suspects
 
-    def _warn(self, code: _Code, template: str, name: str) -> None:
-        """Warn at the function's definition. Whatever the filters are, this fails no call."""
-        text, fn, token = template.format(fn=name_of(code.fn), name=name), code.functions[0], object()
+    def _warn(self, callee: Any, fn: FunctionType, template: str, name: str) -> None:
+        """Warn of a callee at the definition of its first function. Whatever the filters are, this fails no call."""
+        text, token = template.format(fn=name_of(callee), name=name), object()
         key = _DRAWN + fn.__qualname__ if template is _DRAWN else text
         is_first = self._warned.setdefault(key, token) is token
         if is_first:
@@ -208,14 +206,14 @@ def _first_calls(run: SubmitRun) -> Iterator[tuple[int, bool]]:
 class GlobalsWatch:
     """What the calls of one run compare, by the number of their function. Task threads share it.
 
-    `single` is the code of a run with one call.
+    `single` has the findings of a run with one call, which the next submission of that function takes over.
     """
 
     def __init__(self, functions: Sequence[int], variables: AssignmentWatch) -> None:
         self._functions = functions
         self.variables = variables
         self.suspects: dict[int, list[_Suspect]] = {}
-        self.single: _Code | None = None
+        self.single: _Findings | None = None
 
     def number_of(self, at: int) -> int:
         """Return the number of the function of the call at a position."""
@@ -257,75 +255,85 @@ class _Model(NamedTuple):
         return [value for name, value in vars(self.estimator).copy().items() if not name.startswith("_")]
 
 
+class _Findings(NamedTuple):
+    """What a function shares with the program, by the finder that has found it, such as `_models`."""
+
+    fn: Any
+    by_finder: dict[Callable[[_Code], Any], Any]
+
+
 class _Code:
-    """What the code of a call shares with the program. It is read on demand.
+    """The code of a call during its submission. For the only call of a run, pass the record `of_run`."""
 
-    `reached` has the `functions_in` the call, if they are known.
-    """
-
-    def __init__(self, call: Call, reached: Sequence[FunctionType] = ()) -> None:
-        self._reached = reached
+    def __init__(
+        self, call: Call, search: Search, findings: _Findings, of_run: Reached | None = None
+    ) -> None:
         self.fn = call.fn
+        self.search = search
         self.roots = [function_in(call.fn), *filter(is_users_function, (*call.args, *call.kwargs.values()))]
+        # The run's record also has the functions that are inside arguments.
+        if of_run and of_run.functions and of_run.functions[0] is self.roots[0] and not of_run.has_methods:
+            self.called = of_run
+        else:
+            self.called = search.called(self.roots)
+        self._found = findings.by_finder
 
-    @cached_property
-    def functions(self) -> list[FunctionType]:
-        # Another search would slow a `submit` by a tenth. It would only leave out the methods that no code names.
-        is_known = self._reached and self._reached[0] is self.roots[0]
-        if is_known and all(is_named(fn, set()) for fn in self._reached):
-            return list(self._reached)
-        return functions_called(self.roots)
-
-    @cached_property
-    def generators(self) -> dict[str, bool]:
-        return seeded_generators_in(self.functions, self.roots)
-
-    @cached_property
-    def own_generators(self) -> dict[str, Any]:
-        return seeded_objects_in(self.functions)
-
-    @cached_property
-    def places(self) -> list[Place]:
-        return places_read(self.functions)
-
-    @cached_property
-    def overwritten(self) -> dict[str, Callable[[], list[Any]]]:
-        """The dicts in which each call sets keys and then reads them, each with a reader of their values."""
-        found: dict[str, Callable[[], list[Any]]] = {}
-        for fn in walk(self.functions[:1], _helpers_always_used, id):
-            for name in {use.name for use in reading_of(fn.__code__).uses if use.scope == "global"}:
-                if keys := keys_overwritten(fn, name):
-                    settings = fn.__globals__.get(name, {})
-                    if keys := keys & keys_read(self.functions, name, settings):
-                        found[name] = partial(_values_at, settings, keys)
-        return {} if found and self._uses_lock() else found
-
-    def _uses_lock(self) -> bool:
-        return any(hasattr(type(value), "acquire") for _, _, value in uses_in(self.functions))
-
-    @cached_property
-    def models(self) -> dict[str, _Model]:
-        """The estimators that it may fit, by their variables."""
-        names = {name for fn in self.functions for name in reading_of(fn.__code__).names}
-        found: dict[str, _Model] = {}
-        for fn, use, value in uses_in(self.functions):
-            kind = type(value)
-            if not (hasattr(kind, "set_params") and kind.__dictoffset__):
-                continue
-            # The code takes it whole and names one of its attributes, as in `svc.C = C`.
-            may_set = not use.path and not reading_of(fn.__code__).names.isdisjoint(vars(value).copy())
-            is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
-            if is_fitted and use.is_unconditional:
-                found[use.name] = _Model(value, 1)
-            elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
-                # One call or the program may fit it, which is seen once during the fit and once after it.
-                found.setdefault(use.name, _Model(value, 3))
-        return {} if found and self._uses_lock() else found
+    def find(self, finder: Callable[[_Code], _T]) -> _T:
+        """Return the answer of a finder. A loop of submissions asks for it only once."""
+        if finder not in self._found:
+            self._found[finder] = finder(self)
+        found: _T = self._found[finder]
+        return found
 
 
-def _helpers_always_used(fn: FunctionType) -> Iterator[FunctionType]:
-    used = (value_of(use, fn, cells_of(fn)) for use in reading_of(fn.__code__).uses if use.is_unconditional)
-    return filter(is_users_function, used)
+def _generators(code: _Code) -> dict[str, bool]:
+    return seeded_generators_in(code.called, code.search.reached(code.roots))
+
+
+def _own_generators(code: _Code) -> dict[str, Any]:
+    return seeded_objects_in(code.called)
+
+
+def _overwritten(code: _Code) -> dict[str, Callable[[], list[Any]]]:
+    """Return the dicts in which each call sets keys and then reads them, each with a reader of their values."""
+
+    def helpers_always_used(fn: FunctionType) -> Iterator[FunctionType]:
+        used = (access.value for access in code.search.accesses_of(fn) if access.use.is_unconditional)
+        return filter(is_users_function, used)
+
+    functions = code.called.functions
+    found: dict[str, Callable[[], list[Any]]] = {}
+    for fn in walk(functions[:1], helpers_always_used, id):
+        for name in {use.name for use in reading_of(fn.__code__).uses if use.scope == "global"}:
+            if keys := keys_overwritten(fn, name):
+                settings = fn.__globals__.get(name, {})
+                if keys := keys & keys_read(functions, name, settings):
+                    found[name] = partial(_values_at, settings, keys)
+    return {} if found and _uses_lock(code) else found
+
+
+def _models(code: _Code) -> dict[str, _Model]:
+    """Return the estimators that the calls may fit, by their variables."""
+    names = code.called.names
+    found: dict[str, _Model] = {}
+    for access in code.called.accesses:
+        use, value = access.use, access.value
+        kind = type(value)
+        if not (hasattr(kind, "set_params") and kind.__dictoffset__):
+            continue
+        # The code takes it whole and names one of its attributes, as in `svc.C = C`.
+        may_set = not use.path and not reading_of(access.fn.__code__).names.isdisjoint(vars(value).copy())
+        is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
+        if is_fitted and use.is_unconditional:
+            found[use.name] = _Model(value, 1)
+        elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
+            # One call or the program may fit it, which is seen once during the fit and once after it.
+            found.setdefault(use.name, _Model(value, 3))
+    return {} if found and _uses_lock(code) else found
+
+
+def _uses_lock(code: _Code) -> bool:
+    return any(hasattr(type(access.value), "acquire") for access in code.called.accesses)
 
 
 def _values_at(settings: dict[Any, Any], keys: set[Any]) -> list[Any]:

@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator, Sequence
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow.execution.reach.definitions import is_users_function
 from agentflow.execution.reach.finding import module_of
 from agentflow.execution.reach.local_code import is_local
+from agentflow.execution.reach.search import Search, is_users_function
 from agentflow.execution.reach.wrappers import shared_part
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.attributes import own_attributes
@@ -79,6 +79,9 @@ class Variable(NamedTuple):
 class CopiedVariables:
     """What a copy of a callable reaches. The thread that makes it owns it.
 
+    Unlike a `Search`, it enters short containers and the user's objects, and stops at code that is not copied. A
+    submission passes its own `search`, which has examined the functions already.
+
     Attributes
     ----------
     functions : list
@@ -87,7 +90,12 @@ class CopiedVariables:
         Those that a call could change.
     """
 
-    def __init__(self, callee: Any, arguments: Sequence[Any], copied: Copied) -> None:
+    def __init__(
+        self, callee: Any, arguments: Sequence[Any], copied: Copied, search: Search | None = None
+    ) -> None:
+        self.callee = callee
+        self.copied = copied
+        self._parts_of = search.parts_of if search else parts_of
         self._has_modules = copied is Copied.MODULES
         self._names: set[str] = set()
         """The names in the code so far, which select the members of modules."""
@@ -132,7 +140,7 @@ class CopiedVariables:
             kind not in NEVER_COPIED and kind is not OncePerProcess
         ):  # a loader is meant to set up its process
             links = CALLED | {"class", "attribute"} if is_local(kind.__module__) else CALLED
-        return [part.value for part in parts_of(value, links)] if links else []
+        return [part.value for part in self._parts_of(value, links)] if links else []
 
     def _members_of(self, module: ModuleType) -> list[str]:
         if not (self._has_modules and is_local(module.__name__)):

@@ -38,8 +38,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.execution.fingerprints.copy_hash import CopyDigest, digest_of_copy
 from agentflow.execution.reach.function_warnings import warning_at
-from agentflow.execution.reach.wrappers import unwrapped
-from agentflow.execution.task_context.copied_variables import Copied, CopiedVariables, Variable, VariableKey
+from agentflow.execution.task_context.copied_variables import CopiedVariables, Variable, VariableKey
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.introspection.global_generators import is_own_generator
 from agentflow.introspection.global_names import loaded_globals
@@ -150,27 +149,23 @@ class CopyWatch:
 
     Parameters
     ----------
-    call : partial
-        That call.
+    reached : CopiedVariables
+        Those of that call.
     run : hashable
         Identifies its run.
-    copied : Copied
-        What it has copies of.
     initializer : Initializer or None
         The variables that this uses are meant to belong to the process, and are not watched.
     """
 
-    def __init__(
-        self, call: functools.partial[Any], run: Hashable, copied: Copied, initializer: Initializer | None
-    ) -> None:
-        self.callee = unwrapped(call.func)
+    def __init__(self, reached: CopiedVariables, run: Hashable, initializer: Initializer | None) -> None:
+        self.callee = reached.callee
         # The functions that one decorator has wrapped have the same code.
         function = name_of(self.callee), getattr(self.callee, "__code__", None)
         self._findings = _findings_of(run, function)
         self._account = _account_of(function)
-        self._reached = CopiedVariables(self.callee, [*call.args, *call.keywords.values()], copied)
+        self._reached = reached
         has_more_to_find = not self._findings.has_warned
-        variables = without_those_of(initializer, self._reached, copied) if has_more_to_find else []
+        variables = without_those_of(initializer, reached) if has_more_to_find else []
         self._variables = [variable for variable in variables if not _is_private_set_up(variable)]
         self._before = _digests_of(self.callee, run) if self._variables else {}
         self._is_first_call = self._account.is_new
@@ -304,12 +299,11 @@ def _is_counter(variable: Variable, read: set[str]) -> bool:
     return type(value) is itertools.count or (type(value) is int and variable.name in read)
 
 
-def without_those_of(
-    initializer: Initializer | None, reached: CopiedVariables, copied: Copied
-) -> list[Variable]:
+def without_those_of(initializer: Initializer | None, reached: CopiedVariables) -> list[Variable]:
     """Return the variables that a callable reaches, except those with a name that the initializer uses."""
-    set_up = initializer.call if initializer and reached.variables else None
-    of_process = {each.name for each in CopiedVariables(set_up.func, (), copied).variables} if set_up else ()
+    if not (initializer and initializer.call and reached.variables):
+        return reached.variables
+    of_process = {each.name for each in CopiedVariables(initializer.call.func, (), reached.copied).variables}
     return [each for each in reached.variables if each.name not in of_process]
 
 

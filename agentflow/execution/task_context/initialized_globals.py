@@ -16,9 +16,10 @@ import threading
 from collections import deque
 from collections.abc import Iterator
 from types import FunctionType, ModuleType
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from agentflow._util.system.forks import free_in_children
+from agentflow.execution.reach.finding import ModuleVariable
 from agentflow.introspection.global_names import assigned_globals
 from agentflow.serialization.pickling import dumps
 from agentflow.serialization.sent_classes import is_copy, keep_attributes
@@ -27,14 +28,6 @@ SEARCHED_OBJECTS: Final = 100
 """How many parts of an argument or a variable are searched for functions and classes. It may be large data."""
 
 Definition: TypeAlias = FunctionType | type
-
-
-class _Variable(NamedTuple):
-    """A global of a module if `owner` is empty, and otherwise an attribute of that class or function."""
-
-    module: str
-    owner: str
-    name: str
 
 
 class InitializedGlobals:
@@ -46,10 +39,10 @@ class InitializedGlobals:
         self._latest: list[Definition] = []
         """The definitions of the latest call, which have the current values."""
         self._digests = {variable: _digest(value) for variable, value in _values_of(self._own).items()}
-        self._values: dict[_Variable, Any] = {}
+        self._values: dict[ModuleVariable, Any] = {}
         # An assignment counts even if it changes nothing, as in `count = 0`.
         self._changed = {
-            _Variable(_module_of(fn), "", name)
+            ModuleVariable(_module_of(fn), (name,))
             for fn in self._own
             if isinstance(fn, FunctionType)
             for name in assigned_globals(fn.__code__, nested=False)
@@ -83,10 +76,10 @@ class InitializedGlobals:
                 self._assign(definition)
 
     def _assign(self, definition: Definition) -> None:
-        for (module, owner, name), value in self._values.items():
+        for (module, (*owner, name)), value in self._values.items():
             if module != _module_of(definition):
                 continue
-            if owner == definition.__qualname__:
+            if owner == definition.__qualname__.split("."):
                 setattr(definition, name, value)
             elif not owner and isinstance(definition, FunctionType):
                 definition.__globals__[name] = value
@@ -132,14 +125,14 @@ def _definitions_among_parts(root: object) -> Iterator[Definition]:
         room = max(0, room - len(parts))
 
 
-def _values_of(definitions: list[Definition]) -> dict[_Variable, Any]:
+def _values_of(definitions: list[Definition]) -> dict[ModuleVariable, Any]:
     values = {}
     for code in definitions:
-        scopes = {code.__qualname__: vars(code), "": getattr(code, "__globals__", {})}
-        for owner, scope in scopes.items():
-            values.update(
-                {_Variable(_module_of(code), owner, name): value for name, value in _public(scope).items()}
-            )
+        module, path = _module_of(code), code.__qualname__.split(".")
+        for name, value in _public(vars(code)).items():
+            values[ModuleVariable(module, (*path, name))] = value
+        for name, value in _public(getattr(code, "__globals__", {})).items():
+            values[ModuleVariable(module, (name,))] = value
     return values
 
 

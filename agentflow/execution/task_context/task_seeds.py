@@ -27,7 +27,7 @@ from agentflow.core.task_ids import item_position
 from agentflow.execution.global_state import numpy_generator, python_generator
 from agentflow.execution.global_state.calls import call_here
 from agentflow.execution.global_state.python_generator import is_native
-from agentflow.execution.reach.definitions import links_to_data
+from agentflow.execution.reach.search import links_to_data
 from agentflow.execution.reach.wrappers import ChunkWrapper, shared_part
 from agentflow.execution.task_context.new_generators import watch_new_generators
 from agentflow.ids import TaskId

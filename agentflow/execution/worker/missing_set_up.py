@@ -13,13 +13,14 @@ import functools
 import math
 from collections.abc import Iterator
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import Any
 
 from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.fingerprints.copy_hash import digest_of_copy
 from agentflow.execution.fingerprints.value_hash import Budget
 from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.placement.function_placement import FunctionPlacement
+from agentflow.execution.reach.finding import ModuleVariable
 from agentflow.execution.reach.function_warnings import warning_at
 from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.wrappers import unwrapped
@@ -30,13 +31,6 @@ from agentflow.introspection.global_names import assigned_globals, global_names
 from agentflow.introspection.reach import ABSENT, CALLED, CONTAINERS, SCALARS, Links, reach
 from agentflow.task_output import captured_output
 from agentflow.task_output.task_warnings import MISSING_SET_UP
-
-
-class _Variable(NamedTuple):
-    """Names a global, or an attribute as in `Model.weights`, alike in the program and in a copy."""
-
-    module: str
-    name: str
 
 
 def check_set_up(
@@ -55,23 +49,25 @@ def check_set_up(
     if not in_program:
         return
     in_copy = {variable: value for variable, value in _variables_of(call) if variable in in_program}
-    missing = [variable.name for variable, value in in_copy.items() if _differ(value, in_program[variable])]
+    missing = [
+        ".".join(variable.path) for variable, value in in_copy.items() if _differ(value, in_program[variable])
+    ]
     copies.compared.update(in_copy)
     if missing:
         placement.lacks_set_up = True
         _warn(placement, unwrapped(call.func), sorted(missing))
 
 
-def _variables_of(root: Any, *, is_initializer: bool = False) -> Iterator[tuple[_Variable, Any]]:
+def _variables_of(root: Any, *, is_initializer: bool = False) -> Iterator[tuple[ModuleVariable, Any]]:
     """Yield the variables of the code that a callable reaches and that is copied. An initializer's are those it may set."""
     for code in filter(is_sent_by_value, reach([root], _links_of)):
         for name, value in dict(vars(code)).items():
             if not name.startswith(("__", "_abc_")):
-                yield _Variable(code.__module__, f"{code.__qualname__}.{name}"), value
+                yield ModuleVariable(code.__module__, (*code.__qualname__.split("."), name)), value
         if type(code) is FunctionType:
             space = code.__globals__
             for name in _settable_globals(code) if is_initializer else global_names(code.__code__):
-                yield _Variable(space.get("__name__", ""), name), space.get(name, ABSENT)
+                yield ModuleVariable(space.get("__name__", ""), (name,)), space.get(name, ABSENT)
 
 
 def _settable_globals(fn: FunctionType) -> list[str]:

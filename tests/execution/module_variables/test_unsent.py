@@ -6,6 +6,7 @@ from own_modules import RELOADED, check_reloading
 
 import agentflow as af
 from agentflow.execution.module_variables.unsent import changed_variables
+from agentflow.execution.reach.search import Search
 
 SOURCE = """
 import os, time
@@ -49,12 +50,14 @@ def use(_):
 )
 def test_only_a_difference_from_the_files_value_counts_as_the_programs_change(project, statement, names):
     project.write(config=SOURCE).run(statement)
-    assert [each.variable.name for each in changed_variables([project.get("config.use")], None)] == names
+    assert [
+        each.variable.name for each in changed_variables(Search(), [project.get("config.use")], None)
+    ] == names
 
 
 def test_a_variable_of_the_initializer_is_left_to_it(project):
     project.write(config=SOURCE).run("def set_up(): config.RATE = 10\nset_up()")
-    assert changed_variables([project.get("config.use")], project.get("set_up")) == ()
+    assert changed_variables(Search(), [project.get("config.use")], project.get("set_up")) == ()
 
 
 HELPERS = "import config\nconfig.Shop.fee = 5\ndef use(n): return config.use(n)"

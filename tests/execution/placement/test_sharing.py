@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.sharing import ClassAndModuleState
 
 HELPERS = """
@@ -44,7 +45,9 @@ def state_of(tmp_path, monkeypatch):
         given |= {"__name__": "__main__", "helpers": helpers}
         namespace = dict(given)
         exec(cell, namespace)
-        return ClassAndModuleState([value for name, value in namespace.items() if name not in given])
+        return ClassAndModuleState(
+            Search(), [value for name, value in namespace.items() if name not in given]
+        )
 
     return run
 

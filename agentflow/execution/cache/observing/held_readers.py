@@ -18,7 +18,7 @@ from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.patches import bypasses_hook, hooked
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.fingerprints.value_hash import is_code
-from agentflow.execution.reach.definitions import links_to_data
+from agentflow.execution.reach.search import links_to_data
 from agentflow.introspection.global_names import global_names
 from agentflow.introspection.reach import CONTAINERS, Links, cells_of, parts_of, reach
 

@@ -19,10 +19,10 @@ from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.value_hash import Budget
 from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.program_writes import ProgramWrites
-from agentflow.execution.reach.definitions import functions_called, functions_in
 from agentflow.execution.reach.finding import CONSTRUCTORS, called_among
 from agentflow.execution.reach.plain_data import PlainParts, plain_without
 from agentflow.execution.reach.remembered import NO_ARGUMENTS, Remembered
+from agentflow.execution.reach.search import functions_called, functions_in
 from agentflow.introspection.global_names import assigned_attributes
 from agentflow.introspection.statements import RESULT, Chain, definition_of, mentions_in
 

@@ -19,7 +19,7 @@ from agentflow.execution.cache.observing.patches import Hook
 from agentflow.execution.global_state.callers import caller
 from agentflow.execution.global_state.calls import LOCK, call_here
 from agentflow.execution.global_state.torch_generator import turns_of_others
-from agentflow.execution.reach.definitions import is_users_function, links_to_data
+from agentflow.execution.reach.search import is_users_function, links_to_data
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import cells_of, imported_name, reach, value_of
 
