@@ -176,7 +176,8 @@ def _variables(fn: FunctionType, links: Links) -> Iterator[Part]:
     if fn.__defaults__ or fn.__kwdefaults__:
         yield from _named("default", fn.__defaults__ or (), fn.__kwdefaults__ or {})
     for name in global_names(fn.__code__) if "global" in links else ():
-        yield Part("global", name, fn.__globals__.get(name, ABSENT))
+        if (value := fn.__globals__.get(name, ABSENT)) is not ABSENT:  # most others are built in
+            yield Part("global", name, value)
     for use in reading_of(fn.__code__).uses if "member" in links else ():
         if use.path and (members := members_along(value_of(use, fn, cells), use.path)):
             yield Part("member", use.path[len(members) - 1], members[-1][1])
@@ -184,7 +185,9 @@ def _variables(fn: FunctionType, links: Links) -> Iterator[Part]:
 
 def cells_of(fn: FunctionType) -> dict[str, Any]:
     """Return the variables of enclosing functions that a function uses."""
-    return dict(zip(fn.__code__.co_freevars, map(content_of, fn.__closure__ or ()), strict=True))
+    if not fn.__closure__:
+        return {}
+    return dict(zip(fn.__code__.co_freevars, map(content_of, fn.__closure__), strict=True))
 
 
 def closure_of(fn: FunctionType) -> dict[str, Any]:

@@ -19,7 +19,6 @@ from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.memoized import MEMOIZED
-from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.reach import (
     CALLED,
     CONTAINERS,
@@ -58,11 +57,6 @@ class Access(NamedTuple):
         """The rest of the path after the target."""
         return (self.use.path or ())[len(self.members) :]
 
-    @property
-    def is_write(self) -> bool:
-        """Whether it writes to the target or a part of it, as `count += 1`, `seen[key] = 1` and `seen.add(x)` do."""
-        return self.use.is_store or not WRITES.isdisjoint(self.attributes)
-
 
 class Reached:
     """The record of what some callables reach, nearest first.
@@ -95,7 +89,7 @@ class Reached:
     @property
     def has_methods(self) -> bool:
         """Whether any of the `functions` is a method, which the code may never call."""
-        return not all(is_named(fn, set()) for fn in self.functions)
+        return any("." in defined_name(fn) for fn in self.functions)
 
 
 class Search:
@@ -157,8 +151,8 @@ class Search:
 
     def _parts_toward_code(self, value: Any) -> list[Part]:
         if id(value) not in self._parts:
-            parts = [] if type(value) in CONTAINERS else list(parts_of(value, links_to_code(value)))
-            self._parts[id(value)] = value, parts
+            is_dead_end = type(value) is ModuleType or type(value) in CONTAINERS
+            self._parts[id(value)] = value, [] if is_dead_end else list(parts_of(value, links_to_code(value)))
         return self._parts[id(value)][1]
 
 
@@ -180,9 +174,9 @@ def accesses_of(fn: FunctionType) -> list[Access]:
         value = value_of(use, fn, cells)
         if use.path and (steps := members_along(value, use.path)):
             members = [(module, name) for (module, _), name in zip(steps, use.path, strict=False)]
-            found.append(Access(fn, use, value, members, target=steps[-1][1]))
+            found.append(Access(fn, use, value, members, steps[-1][1]))
         else:
-            found.append(Access(fn, use, value, [], target=value))
+            found.append(Access(fn, use, value, [], value))
     return found
 
 

@@ -23,6 +23,7 @@ from typing import Any, Final
 from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.search import Access, Reached, Search
 from agentflow.execution.task_context.copied_variables import is_sent_by_value
+from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.reach import ABSENT, CONTAINERS, imported_name
 from agentflow.objects.sizes import is_pandas
 
@@ -278,6 +279,7 @@ def _writes_data(access: Access) -> bool:
     """Return whether an access writes to a container, a number or an array. Every other counts as a read."""
     target = access.target
     if isinstance(target, (*CONTAINERS, int, float)):
-        return access.is_write
+        # `is_store` covers `count += 1` as well as `seen[key] = 1`.
+        return access.use.is_store or not WRITES.isdisjoint(access.attributes[:1])
     # The methods of arrays do not count: `frame.add(1)` returns a new DataFrame.
     return access.use.is_store and (is_pandas(target) or type(target).__name__ == "ndarray")

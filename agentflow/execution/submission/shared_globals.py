@@ -39,7 +39,7 @@ from agentflow.execution.submission.settings_dicts import (
     keys_overwritten,
     keys_read,
 )
-from agentflow.execution.submission.watched_variables import differ, places_read
+from agentflow.execution.submission.watched_variables import Place, differ, places_read
 from agentflow.ids import AttemptId
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.reach import walk
@@ -126,7 +126,7 @@ class SharedGlobals:
         """Watch the variables that the call at a position reads. An initializer may assign them."""
         if not (may_fail or may_warn) or table.settings.initializer or self._has_copies(table, at):
             return
-        places, functions = places_read(code.called), code.called.functions
+        places, functions = code.find(_places), code.called.functions
         variables = self.assignments.variables_at(places, code.roots, functions, may_fail=may_fail)
         if variables:
             warn = partial(self._warn, code.fn, functions[0]) if may_warn else None
@@ -284,6 +284,10 @@ class _Code:
             self._found[finder] = finder(self)
         found: _T = self._found[finder]
         return found
+
+
+def _places(code: _Code) -> list[Place]:
+    return places_read(code.called.functions)
 
 
 def _generators(code: _Code) -> dict[str, bool]:

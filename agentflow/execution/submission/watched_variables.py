@@ -23,12 +23,13 @@ from agentflow.errors.url_secrets import SECRET_NAME
 from agentflow.execution.fingerprints.cache_key import ignored_by
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.reach.definitions import definitions_in
-from agentflow.execution.reach.search import Reached, functions_in, is_users_function
+from agentflow.execution.reach.search import functions_in, is_users_function
 from agentflow.execution.submission.settings_dicts import is_small_dict, keys_read, may_write
 from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.call_sites import only_pauses_or_logs
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_globals, assigned_outside
+from agentflow.introspection.parameter_writes import WRITES
 from agentflow.introspection.queries import referenced_values
 from agentflow.introspection.reach import ABSENT, CONTAINERS, content_of, walk
 
@@ -71,13 +72,13 @@ class Place(NamedTuple):
         return functools.partial(self.holder.get, self.key, ABSENT)
 
 
-def places_read(called: Reached) -> list[Place]:
+def places_read(functions: Sequence[FunctionType]) -> list[Place]:
     """List the places that functions only read, and that the program may assign."""
-    accesses = called.accesses
+    uses = [(fn, use) for fn in functions for use in reading_of(fn.__code__).uses]
     # The contents of a log, a memo or a progress bar are no input.
-    filled = {access.use.name for access in accesses if access.is_write}
+    filled = {use.name for _, use in uses if use.is_store or not WRITES.isdisjoint(use.path or ())}
     found: dict[tuple[int, Any], Place] = {}
-    for fn, use, *_ in accesses:
+    for fn, use in uses:
         name = use.name
         if name in filled:
             continue
@@ -89,7 +90,7 @@ def places_read(called: Reached) -> list[Place]:
     places = list(found.values())
     for fn, name, holder, _ in found.values():
         if not isinstance(holder, CellType) and is_small_dict(settings := holder.get(name, ABSENT)):
-            keys = keys_read(called.functions, name, settings).intersection(settings)
+            keys = keys_read(functions, name, settings).intersection(settings)
             places += [Place(fn, name, settings, key) for key in keys]
     return places
 
