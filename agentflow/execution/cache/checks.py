@@ -119,7 +119,7 @@ class Checker:
 
     def begin(self, attempt: AttemptId, call: functools.partial[Any]) -> Observation | None:
         checks = self._checks.get(attempt)
-        return None if checks is None else Observation(call, checks.hints, checks.is_cached, self._shared)
+        return None if checks is None else Observation(call, checks.hints, self._shared)
 
     def with_findings(
         self,

@@ -25,7 +25,8 @@ from agentflow._util.system.forks import free_in_children
 from agentflow.execution.cache.ambient import Ambient, ambient_of
 from agentflow.execution.cache.file_digests import file_digest
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.observing.hints import Hints, hints_of, hints_of_names
+from agentflow.execution.cache.observing.computing import only_computes
+from agentflow.execution.cache.observing.hints import Hints, hints_of
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.set_up import SetUp, earlier_set_up
 from agentflow.execution.cache.writes import WrittenVariable
@@ -313,9 +314,11 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     survey = Survey(Budget(math.inf), folder)
     survey._ignored = ignored
     survey.is_new(helper)
+    is_comparable = True
     try:
         digest = survey.digest_of(value)
     except Incomparable:
+        is_comparable = False
         digest = os.urandom(16)  # it equals no other
     return Inputs(
         digest=digest,
@@ -323,7 +326,7 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
         ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
         reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
         has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
-        is_opaque=hints_of_names(survey.installed).is_opaque,
+        only_computes=is_comparable and not ignored and only_computes(survey),
     )
 
 

@@ -17,7 +17,7 @@ from agentflow.execution.cache.checks import BatchChecks, checks_of, hints_at
 from agentflow.execution.cache.far_writes import FarFolder
 from agentflow.execution.cache.observing.observation import PATCHES, Findings
 from agentflow.execution.cache.pending import PendingEntries
-from agentflow.execution.cache.run_facts import findings_of, hints_of_returned, keep_findings
+from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.values import CachedValue
 from agentflow.execution.file_facts.facts import describe_change
@@ -75,7 +75,7 @@ class CacheOfWorker(WorkerCache):
         return BatchChecks(by_attempt) if by_attempt else None
 
     def hooks(self, order: Order, table: CallTable) -> contextlib.AbstractContextManager[None]:
-        return PATCHES.held(is_cached=False) if checks_of([order], table) else contextlib.nullcontext()
+        return PATCHES.held() if checks_of([order], table) else contextlib.nullcontext()
 
     def note_start(self, orders: Sequence[Order], table: CallTable, pending: PendingWrites) -> None:
         self._entries(pending).note_start(orders, table)
@@ -149,8 +149,8 @@ class CacheOfWorker(WorkerCache):
         Serving(self._objects, rows_in([order]), table).note_lost_write(0)
 
     def extend(self, order: Order, parent: CallTable, flow: Workflow, table: CallTable) -> None:
-        if parent.hints:
-            table.hints = hints_of_returned(flow, hints_at(parent, order.call), has_cache=bool(parent.cache))
+        if parent.hints:  # the code of the task that has returned it reaches that of its tasks
+            table.hints = RunHints(hints_at(parent, order.call))
         if parent.cache is not None:
             # The survey must meet the readers with their hooks, as the calls will.
             with PATCHES.held(lingers=True):

@@ -152,7 +152,10 @@ class Search:
     def _parts_toward_code(self, value: Any) -> list[Part]:
         if id(value) not in self._parts:
             is_dead_end = type(value) is ModuleType or type(value) in CONTAINERS
-            self._parts[id(value)] = value, [] if is_dead_end else list(parts_of(value, links_to_code(value)))
+            self._parts[id(value)] = (
+                value,
+                [] if is_dead_end else list(parts_of(value, _links_to_code(value))),
+            )
         return self._parts[id(value)][1]
 
 
@@ -180,7 +183,7 @@ def accesses_of(fn: FunctionType) -> list[Access]:
     return found
 
 
-def links_to_code(value: Any) -> Links:
+def _links_to_code(value: Any) -> Links:
     """Return the links by which a value leads to the user's code, without going through data."""
     kind = type(value)
     if kind is FunctionType:
@@ -191,8 +194,8 @@ def links_to_code(value: Any) -> Links:
 
 
 def links_to_data(value: Any) -> Links:
-    """Return the `links_to_code`, and those into containers and the user's objects."""
-    links: Links = links_to_code(value) | {"item"}
+    """Return the `_links_to_code`, and those into containers and the user's objects."""
+    links: Links = _links_to_code(value) | {"item"}
     is_record = type(value) is SimpleNamespace or is_local(str(type(value).__module__))
     return links | {"attribute"} if is_record else links
 

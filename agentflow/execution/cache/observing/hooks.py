@@ -14,8 +14,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from agentflow.execution.cache.observing.observer import Observer
-from agentflow.execution.cache.observing.patches import Hook, HookTable, WithShortcut
-from agentflow.execution.cache.observing.shortcuts import call_open, call_stat
+from agentflow.execution.cache.observing.patches import Hook, HookTable
 from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
 from agentflow.execution.cache.reasons import APPENDS
 from agentflow.execution.file_facts.facts import DATABASE, Aspect, display_path
@@ -110,9 +109,10 @@ def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *
 
 
 def _stat(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
-    for found, stack in _paths(observer, path if dir_fd is None else None):
+    if dir_fd is None and (found := _path(observer, path)):
+        absolute, stack = found
         if (use := use_of_stat(stack)) is not None:
-            observer.files.add(use, found, memos=stack.memos)
+            observer.files.add(use, absolute, stack.memos)
 
 
 def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
@@ -352,11 +352,11 @@ def _all(prefixes: str, names: str) -> str:
 _POLARS_FORMATS: Final = "avro csv delta excel ipc ipc_stream json lines ndjson ods parquet"
 
 FILE_HOOKS: Final[HookTable] = {
-    "builtins": {"open": WithShortcut(_open, call_open)},
-    "io": {"open": WithShortcut(_open, call_open)},
+    "builtins": {"open": _open},
+    "io": {"open": _open},
     "os": {
         "open": _open_descriptor,
-        "stat lstat": WithShortcut(_stat, call_stat),
+        "stat lstat": _stat,
         "access": _exists,
         "readlink": _follow_link,
         "listdir scandir": _list,
