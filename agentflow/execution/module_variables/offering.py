@@ -130,12 +130,16 @@ class ModuleOffers:
         with self._lock:
             if not self._own.files():
                 return None
-            used = UsedVariables(search, [*code, initializer, *(self._classes if takes_results else ())])
+            roots = [*code, initializer, *(self._classes if takes_results else ())]
+            in_values: list[Any] = []
+            used = UsedVariables(search, roots)
             known: dict[ModuleVariable, _Known] = {}
-            while new := used.new_variables():
+            while new := [variable for variable in used.variables if variable not in known]:
                 for variable in new:
                     known[variable] = self._examine(variable, used, is_single=is_single)
-                used.add(part for variable in new for part in known[variable].fingerprint.code)
+                    in_values += known[variable].fingerprint.code
+                if not set(map(id, used.code)).issuperset(map(id, in_values)):
+                    used = UsedVariables(search, roots, in_values)
             self._classes.update(each for each in used.code if isinstance(each, type) and variable_of(each))
             # The search cannot find what is gone, as for `getattr(config, "RATE", 2)`.
             for variable in [
@@ -146,7 +150,7 @@ class ModuleOffers:
             used.follow_memos()
             if not known:
                 return None
-            return self._offer(known, used, used.of([initializer]))
+            return self._offer(known, used, search, initializer)
 
     def _examine(self, variable: ModuleVariable, used: UsedVariables, *, is_single: bool) -> _Known:
         """Bring the record of a variable up to date."""
@@ -198,9 +202,10 @@ class ModuleOffers:
         return new
 
     def _offer(
-        self, known: dict[ModuleVariable, _Known], used: UsedVariables, initializer: UsedVariables
+        self, known: dict[ModuleVariable, _Known], used: UsedVariables, search: Search, set_up: Any
     ) -> Offered:
-        of_initializer = set(initializer.new_variables())
+        initializer = UsedVariables(search, [set_up])
+        of_initializer = set(initializer.variables)
         attributes = used.attributes_set_up()
         kept = {each: _when_kept(each, written, known) for each, written in used.written.items()}
         kept |= {each: Kept.AFTER_FIRST for each in of_initializer if initializer.may_assign(each)}
@@ -211,9 +216,9 @@ class ModuleOffers:
                 return b"", record.resets
             return record.fingerprint.digest, record.replacements
 
-        def inputs_of(code: Iterable[Any]) -> Versions:
+        def inputs_of(code: Sequence[Any]) -> Versions:
             """Return the variables from which some code may compute a part of the set-up."""
-            return {each: version_of(each) for each in used.of(code).new_variables() if each in known}
+            return {each: version_of(each) for each in UsedVariables(search, code).variables if each in known}
 
         offers = []
         for variable, record in known.items():

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import functools
 import sys
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -65,7 +65,7 @@ class ChangedVariable(NamedTuple):
 
 
 def changed_variables(
-    search: Search, code: Iterable[Any], initializer: Any, *, is_at_home: bool = False
+    search: Search, code: Sequence[Any], initializer: Any, *, is_at_home: bool = False
 ) -> tuple[ChangedVariable, ...]:
     """Return the variables that some code reads and the program may have changed, unless the initializer uses them.
 
@@ -75,12 +75,11 @@ def changed_variables(
         If the workers of a home are sure to have other plain data.
     """
     used = UsedVariables(search, code)
-    variables = used.new_variables()
     used.follow_memos()
-    of_initializer = set(used.of([initializer]).new_variables()) if variables else set()
+    of_initializer = set(UsedVariables(search, [initializer]).variables) if used.variables else set()
     writes_to = functools.cache(ProgramWrites)
     changed = []
-    for variable in variables:
+    for variable in used.variables:
         value = variable.read()
         if variable in of_initializer or type(value) is ModuleType or _is_registry(value):
             continue

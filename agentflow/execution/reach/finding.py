@@ -13,7 +13,7 @@ import importlib
 import inspect
 import sys
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
@@ -34,7 +34,7 @@ from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_attributes, assigned_globals, reassigned_attributes
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.parameter_writes import writes_first, writes_to
-from agentflow.introspection.reach import ABSENT, SCALARS
+from agentflow.introspection.reach import ABSENT, SCALARS, walk
 from agentflow.serialization.memo_tokens import follow_memo
 
 FILLABLE: Final = (dict, list, set, deque)
@@ -149,68 +149,43 @@ def as_it_is_now(value: Any) -> Any:
 
 
 class UsedVariables:
-    """The module variables that some code uses. They grow as further code is found in their values.
+    """The record of the module variables that some code uses. `in_values` is further code, found in their values.
 
     Attributes
     ----------
-    modules : set of str
-        The user's modules so far.
+    code : list
+        The functions, classes and modules.
+    called : list
+        The user's functions, without the methods that no code names.
+    variables : list
+        All that the code reads or writes. A process must know its own value of a variable before a call assigns it.
     written : dict
-        The variables that the code writes, as of the latest `new_variables`.
+        Those that it writes.
+    modules : set of str
+        The user's modules that it uses.
     """
 
-    def __init__(self, search: Search, roots: Iterable[Any]) -> None:
+    def __init__(self, search: Search, roots: Sequence[Any], in_values: Sequence[Any] = ()) -> None:
         self._search = search
-        self.modules: set[str] = set()
-        self.written: dict[ModuleVariable, Written] = {}
-        self._code: dict[int, Any] = {}
-        self._names: set[str] = set()
-        self._variables: set[ModuleVariable] = set()
-        self._is_complete = False
-        roots = list(roots)
-        self._names.update(map(name_of, filter(callable, roots)))
-        self.add(roots)
-
-    @property
-    def code(self) -> Collection[Any]:
-        """The functions, classes and modules."""
-        return self._code.values()
-
-    @property
-    def called(self) -> list[FunctionType]:
-        """The user's functions, without the methods that no code names."""
-        return functions_named(filter(is_users_function, self.code), self._names)
-
-    def add(self, roots: Iterable[Any]) -> None:
-        """Add what some code reaches."""
-        for each in self._search.reached(root for root in roots if id(root) not in self._code).code:
-            if id(each) in self._code:
-                continue
-            kind = type(each)
-            self._code[id(each)] = each
-            self._is_complete = False
-            if kind is ModuleType and is_imported(each.__name__):
-                self.modules.add(each.__name__)
-            elif is_users_function(each):
-                analysis = reading_of(each.__code__)
-                self._names.update(analysis.names, analysis.strings)
-            elif issubclass(kind, type) and is_users_class(kind):
-                self.add([kind])  # its metaclass, which may keep singletons
-            elif kind is FunctionType and type(registry := vars(each).get("registry")) is MappingProxyType:
-                self.add(registry.values())  # the implementations of a `functools.singledispatch` function
-
-    def new_variables(self) -> list[ModuleVariable]:
-        """Return the variables that the code uses, except those that an earlier call has returned."""
-        if self._is_complete:
-            return []
-        self._is_complete = True
+        self.code = list(walk(search.reached([*roots, *in_values]).code, self._dispatched_by, id))
+        functions = list(filter(is_users_function, self.code))
+        self._names = set(map(name_of, filter(callable, roots)))
+        for fn in functions:
+            self._names.update(reading_of(fn.__code__).names, reading_of(fn.__code__).strings)
+        self.called = functions_named(functions, self._names)
         self.written = variables_written(self.called)
-        # A process must know its own value of a variable before a call assigns it.
-        used = dict.fromkeys([*self._variables_named(), *self.written])
-        new = [variable for variable in used if variable not in self._variables]
-        self._variables.update(new)
-        self.modules.update(variable.module for variable in new)
-        return new
+        self.variables = list(dict.fromkeys([*self._variables_named(), *self.written]))
+        modules = [each.__name__ for each in self.code if type(each) is ModuleType]
+        self.modules = {*filter(is_imported, modules), *(variable.module for variable in self.variables)}
+
+    def _dispatched_by(self, code: Any) -> list[Any]:
+        """List what runs through a class or a library's function, although no variable leads to it."""
+        kind = type(code)
+        if issubclass(kind, type) and is_users_class(kind):
+            return self._search.reached([kind]).code  # its metaclass, which may keep singletons
+        if kind is FunctionType and type(registry := vars(code).get("registry")) is MappingProxyType:
+            return self._search.reached(registry.values()).code  # those of `functools.singledispatch`
+        return []
 
     def _variables_named(self) -> Iterator[ModuleVariable]:
         """Yield the variables that the code leads to, perhaps several times. Its names select those of classes and modules."""
@@ -224,10 +199,6 @@ class UsedVariables:
                 yield from _defaults(each)
                 for access in self._search.accesses_of(each):
                     yield from _variables_of(access, names)
-
-    def of(self, code: Iterable[Any]) -> UsedVariables:
-        """Return the variables of other code in the same submission."""
-        return UsedVariables(self._search, code)
 
     def follow_memos(self) -> None:
         """Have the program's `cache_clear()` of the memoized functions reach other processes from now on."""
