@@ -13,20 +13,28 @@ import importlib
 import inspect
 import sys
 from collections import deque
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from importlib.machinery import SourceFileLoader
 from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling.signatures import name_of
-from agentflow.execution.reach.definitions import code_in, is_named, is_users_function, uses_in
 from agentflow.execution.reach.local_code import SourceLoader, is_local
+from agentflow.execution.reach.search import (
+    Access,
+    Search,
+    accesses_of,
+    is_code,
+    is_named,
+    is_users_class,
+    is_users_function,
+)
 from agentflow.executors.own_modules import module_attribute
-from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_names import assigned_attributes, assigned_globals, reassigned_attributes
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.parameter_writes import writes_first, writes_to
-from agentflow.introspection.reach import ABSENT, SCALARS, members_along
+from agentflow.introspection.reach import ABSENT, SCALARS, walk
 from agentflow.serialization.memo_tokens import follow_memo
 
 FILLABLE: Final = (dict, list, set, deque)
@@ -41,7 +49,7 @@ _DEFAULTS: Final = ("__defaults__", "__kwdefaults__")
 
 
 class ModuleVariable(NamedTuple):
-    """A global of an imported module, or an attribute of a class or a function in it.
+    """Names a global of a module, or an attribute of a class or a function in it, alike in all processes.
 
     Examples
     --------
@@ -140,69 +148,57 @@ def as_it_is_now(value: Any) -> Any:
 # --- What code uses ---------------------------------------------------------------------------------------------
 
 
-class CodeSearch:
-    """The code that some calls reach, which grows as code is found in the values of variables.
+class UsedVariables:
+    """The record of the module variables that some code uses. `in_values` is further code, found in their values.
 
     Attributes
     ----------
-    modules : set of str
-        The user's modules so far.
+    code : list
+        The functions, classes and modules.
+    called : list
+        The user's functions, without the methods that no code names.
+    variables : list
+        All that the code reads or writes. A process must know its own value of a variable before a call assigns it.
     written : dict
-        The variables that the code writes, as of the latest `new_variables`.
+        Those that it writes.
+    modules : set of str
+        The user's modules that it uses.
     """
 
-    def __init__(self, roots: Iterable[Any]) -> None:
-        self.modules: set[str] = set()
-        self.written: dict[ModuleVariable, Written] = {}
-        self._code: dict[int, Any] = {}
-        self._names: set[str] = set()
-        self._variables: set[ModuleVariable] = set()
-        self._is_complete = False
-        roots = list(roots)
-        self._names.update(map(name_of, filter(callable, roots)))
-        self.add(roots)
-
-    @property
-    def code(self) -> Collection[Any]:
-        """The functions, classes and modules."""
-        return self._code.values()
-
-    @property
-    def called(self) -> list[FunctionType]:
-        """The user's functions, without the methods that no code names."""
-        return functions_named(filter(is_users_function, self.code), self._names)
-
-    def add(self, roots: Iterable[Any]) -> None:
-        """Add what some code reaches."""
-        for each in code_in([each for each in roots if id(each) not in self._code]):
-            kind = type(each)
-            is_code = kind in (FunctionType, MEMOIZED, ModuleType) or issubclass(kind, type)
-            if not is_code or id(each) in self._code:
-                continue
-            self._code[id(each)] = each
-            self._is_complete = False
-            if kind is ModuleType and is_imported(each.__name__):
-                self.modules.add(each.__name__)
-            elif is_users_function(each):
-                analysis = reading_of(each.__code__)
-                self._names.update(analysis.names, analysis.strings)
-            elif issubclass(kind, type):
-                self.add([kind])  # its metaclass, which may keep singletons
-            elif kind is FunctionType and type(registry := vars(each).get("registry")) is MappingProxyType:
-                self.add(registry.values())  # the implementations of a `functools.singledispatch` function
-
-    def new_variables(self) -> list[ModuleVariable]:
-        """Return the variables that the code uses, except those that an earlier call has returned."""
-        if self._is_complete:
-            return []
-        self._is_complete = True
+    def __init__(self, search: Search, roots: Sequence[Any], in_values: Sequence[Any] = ()) -> None:
+        self._search = search
+        self.code = list(walk(search.reached([*roots, *in_values]).code, self._dispatched_by, id))
+        functions = list(filter(is_users_function, self.code))
+        self._names = set(map(name_of, filter(callable, roots)))
+        for fn in functions:
+            self._names.update(reading_of(fn.__code__).names, reading_of(fn.__code__).strings)
+        self.called = functions_named(functions, self._names)
         self.written = variables_written(self.called)
-        # A process must know its own value of a variable before a call assigns it.
-        used = dict.fromkeys([*_variables_used(self.code, self._names), *self.written])
-        new = [variable for variable in used if variable not in self._variables]
-        self._variables.update(new)
-        self.modules.update(variable.module for variable in new)
-        return new
+        self.variables = list(dict.fromkeys([*self._variables_named(), *self.written]))
+        modules = [each.__name__ for each in self.code if type(each) is ModuleType]
+        self.modules = {*filter(is_imported, modules), *(variable.module for variable in self.variables)}
+
+    def _dispatched_by(self, code: Any) -> list[Any]:
+        """List what runs through a class or a library's function, although no variable leads to it."""
+        kind = type(code)
+        if issubclass(kind, type) and is_users_class(kind):
+            return self._search.reached([kind]).code  # its metaclass, which may keep singletons
+        if kind is FunctionType and type(registry := vars(code).get("registry")) is MappingProxyType:
+            return self._search.reached(registry.values()).code  # those of `functools.singledispatch`
+        return []
+
+    def _variables_named(self) -> Iterator[ModuleVariable]:
+        """Yield the variables that the code leads to, perhaps several times. Its names select those of classes and modules."""
+        names = self._names
+        for each in self.code:
+            if type(each) is ModuleType:
+                yield from (variable for variable in _whole_module(each, names) if variable.name in names)
+            elif issubclass(type(each), type):
+                yield from _class_attributes(each, names)
+            elif is_users_function(each):
+                yield from _defaults(each)
+                for access in self._search.accesses_of(each):
+                    yield from _variables_of(access, names)
 
     def follow_memos(self) -> None:
         """Have the program's `cache_clear()` of the memoized functions reach other processes from now on."""
@@ -240,52 +236,27 @@ def called_among(functions: Iterable[FunctionType], names: Iterable[str] = ()) -
     return functions_named(own, named)
 
 
-def variables_reached(code: Iterable[Any]) -> set[ModuleVariable]:
-    """Return the variables that some code uses, without searching their values for further code."""
-    return set(CodeSearch(code).new_variables())
-
-
-def _variables_used(code: Collection[Any], names: Collection[str]) -> Iterator[ModuleVariable]:
-    """Yield the variables that some functions, classes and modules lead to, perhaps several times.
-
-    `names` are all the names in the code that can reach these. They select the attributes of classes and modules.
-    """
-    for each in code:
-        if type(each) is ModuleType:
-            yield from (variable for variable in _whole_module(each, names) if variable.name in names)
-        elif issubclass(type(each), type):
-            yield from _class_attributes(each, names)
-        elif is_users_function(each):
-            yield from _defaults(each)
-            for _, use, value in uses_in([each]):
-                yield from _variables_of_use(each, use, value, names)
-
-
-def _variables_of_use(
-    fn: FunctionType, use: Use, value: Any, names: Collection[str]
-) -> Iterator[ModuleVariable]:
+def _variables_of(access: Access, names: Collection[str]) -> Iterator[ModuleVariable]:
+    fn, use = access.fn, access.use
     if use.path is None:  # an import statement; what it binds has uses of its own
         return
     is_built_in = use.name not in fn.__globals__ and hasattr(builtins, use.name)
     if use.scope == "global" and not is_built_in and _is_ordinary(use.name) and (module := module_of(fn)):
         yield ModuleVariable(module, (use.name,))
-    if value is globals and (module := module_of(fn)):
+    if access.value is globals and (module := module_of(fn)):
         yield from _whole_module(sys.modules[module], names)
-    members = members_along(value, use.path)
-    for (owner, _), name in zip(members, use.path, strict=False):
+    for owner, name in access.members:
         if is_imported(owner.__name__) and _is_ordinary(name):
             yield ModuleVariable(owner.__name__, (name,))
-    last = members[-1][1] if members else value
-    if type(last) is ModuleType:  # as in `getattr(config, name)`
-        yield from _whole_module(last, names)
+    if type(access.target) is ModuleType:  # as in `getattr(config, name)`
+        yield from _whole_module(access.target, names)
 
 
 def _whole_module(module: ModuleType, names: Collection[str]) -> Iterator[ModuleVariable]:
     """Yield all data of a module, and the functions and classes that are named."""
     if is_imported(module.__name__):
         for name, value in vars(module).copy().items():
-            is_code = type(value) in (FunctionType, MEMOIZED, ModuleType) or issubclass(type(value), type)
-            if _is_ordinary(name) and (name in names or not is_code):
+            if _is_ordinary(name) and (name in names or not is_code(value)):
                 yield ModuleVariable(module.__name__, (name,))
 
 
@@ -365,7 +336,7 @@ def _filled_by(fn: FunctionType) -> set[ModuleVariable]:
     names = _names_filled(fn.__code__)
     if not names:
         return set()
-    used = set(_variables_used([fn], names))
+    used = {variable for access in accesses_of(fn) for variable in _variables_of(access, names)}
     for owner in _owners_in(fn, is_assigned_to=False):
         used |= {ModuleVariable(owner.module, (*owner.path, name)) for name in names}
     return {each for each in used if each.name in names and issubclass(type(each.read()), FILLABLE)}
@@ -383,12 +354,10 @@ def _owners_in(fn: FunctionType, *, is_assigned_to: bool = True) -> Iterator[Mod
     """
     if fn.__code__.co_varnames[:1] == ("cls",) and (module := module_of(fn)):
         yield ModuleVariable(module, tuple(fn.__qualname__.split(".")[:-1]))
-    for _, use, value in uses_in([fn]):
-        path = use.path or ()
-        members = members_along(value, path)
-        if use.path is None or (is_assigned_to and len(members) < len(path)):
+    for access in accesses_of(fn):
+        if access.use.path is None or (is_assigned_to and access.attributes):
             continue
-        owner = members[-1][1] if members else value
+        owner = access.target
         if type(owner) is ModuleType and is_imported(owner.__name__):
             yield ModuleVariable(owner.__name__, ())
         elif issubclass(type(owner), type) and (variable := variable_of(owner)):
