@@ -1,4 +1,4 @@
-"""Finds the paths among arguments, and normalizes them."""
+"""Finds the paths among arguments, and tells which lead to the user's data."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ from agentflow.errors.user_code import installation_folders
 _MAX_PATH: Final = 4096
 """A longer text is not taken for a path."""
 
-_IS_POSIX: Final = os.name == "posix"
 _NOT_DATA: Final = ("/dev/", "/proc/", "/sys/", "\\\\.\\")
 _FILE_NAME: Final = re.compile(r"[^\n]{1,500}\.[A-Za-z]\w{0,9}")
 _FILE_URL: Final = re.compile(r"file:(?://(?:localhost)?)?(?:/(?=\w:))?([^?]*)")
@@ -44,27 +43,6 @@ def local_path(source: Any) -> str:
         if "://" in path:
             return ""
     return os.path.expanduser(path) if "~" in path else path
-
-
-def folder_for(name: str) -> bytes:
-    """Return the working directory if a path is relative, and otherwise nothing."""
-    is_absolute = name[0] == "/" if _IS_POSIX else os.path.isabs(name)
-    return b"" if is_absolute else os.getcwdb()  # unlike `os.getcwd`, it has no hook
-
-
-def climbs(name: str) -> bool:
-    """Return whether ".." may follow a symbolic link in a path, and so not lead back. The working directory has no links."""
-    return ".." in name.lstrip("./")
-
-
-def data_path(name: str, folder: bytes) -> str:
-    """Return a path in its absolute and normal form, given its `folder_for`; or "" unless it `is_data`."""
-    path = os.path.join(os.fsdecode(folder), name) if folder else name
-    if climbs(name):
-        path = os.path.realpath(path)
-    else:
-        path = os.path.normpath(path) if _IS_POSIX else os.path.abspath(path)
-    return path if is_data(path) else ""
 
 
 def file_names(values: Iterable[Any], depth: int = 2) -> Iterator[str]:

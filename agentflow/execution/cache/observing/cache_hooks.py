@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import random
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from agentflow.errors.user_code import module_of
-from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import HookTable
 from agentflow.execution.cache.observing.torch_draws import TORCH_HOOKS
 from agentflow.execution.global_state.callers import caller
@@ -14,20 +13,23 @@ from agentflow.execution.global_state.entropy import NUMPY_SEED_BITS, overwrites
 from agentflow.execution.global_state.hooks import PYTHON
 from agentflow.execution.global_state.numpy_generator import NUMPY
 
+if TYPE_CHECKING:
+    from agentflow.execution.cache.observing.observation import Observation
 
-def _seed_python(observer: Observer, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
+
+def _seed_python(observer: Observation, generator: Any, a: Any = None, *_: Any, **__: Any) -> None:
     if a is None and (stack := caller()).packages <= {"random"}:
         observer.draws.note("random.Random()", stack)
     elif a is not None and generator is getattr(random.seed, "__self__", None):
         observer.draws.seed(PYTHON)
 
 
-def _seed_numpy(observer: Observer, seed: Any = None) -> None:
+def _seed_numpy(observer: Observation, seed: Any = None) -> None:
     if seed is not None:
         observer.draws.seed(NUMPY)
 
 
-def _take_entropy(observer: Observer, _generator: Any, k: int = 0) -> None:
+def _take_entropy(observer: Observation, _generator: Any, k: int = 0) -> None:
     stack = caller()
     frame = stack.above_hooked
     if k == NUMPY_SEED_BITS and not (frame and module_of(frame) == "random"):
@@ -37,7 +39,7 @@ def _take_entropy(observer: Observer, _generator: Any, k: int = 0) -> None:
         observer.draws.note("the operating system", stack)
 
 
-def _make_uuid(observer: Observer) -> Any:
+def _make_uuid(observer: Observation) -> Any:
     def note(made: Any) -> Any:
         observer.draws.identifiers.append(made.hex[:8])
         return made
@@ -45,22 +47,21 @@ def _make_uuid(observer: Observer) -> Any:
     return (lambda make: lambda: note(make())) if caller().packages <= {"uuid"} else None
 
 
-def _sample(observer: Observer, /, *_: Any, seed: Any = None, **__: Any) -> None:
+def _sample(observer: Observation, /, *_: Any, seed: Any = None, **__: Any) -> None:
     if seed is None:
         observer.draws.note("Polars", caller())
 
 
-def _choose_generator(observer: Observer, random_state: Any = None) -> None:
+def _choose_generator(observer: Observation, random_state: Any = None) -> None:
     if random_state is None:
         observer.draws.suspect(PYTHON)
 
 
-def _chart(observer: Observer, /, *_: Any, **__: Any) -> None:
+def _chart(observer: Observation, /, *_: Any, **__: Any) -> None:
     observer.has_chart = True
 
 
 CACHE_HOOKS: Final[HookTable] = {
-    "os": {},  # see `observe_environment`
     "random": {
         "Random.seed": _seed_python,
         "SystemRandom.getrandbits SystemRandom.random SystemRandom.randbytes": _take_entropy,

@@ -16,7 +16,6 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.execution.cache.observing.memo_files import LOADS, files_of_memo
-from agentflow.execution.cache.observing.uses import ASPECT_OF_USE, FIND_TO_OPEN, TEST, Use
 from agentflow.execution.file_facts.facts import (
     ABSENT,
     CONTENTS,
@@ -37,15 +36,9 @@ from agentflow.execution.file_facts.facts import (
     subject_of,
 )
 from agentflow.execution.file_facts.folder_watch import WATCH, Window
-from agentflow.execution.file_facts.paths import (
-    climbs,
-    data_path,
-    folder_for,
-    is_data,
-    is_within,
-    local_path,
-)
+from agentflow.execution.file_facts.paths import is_data, is_within, local_path
 
+_IS_POSIX: Final = os.name == "posix"
 _DATABASES: Final = (".db", ".db3", ".duckdb", ".gpkg", ".mbtiles", ".sqlite", ".sqlite3", "-wal", ".wal")
 _BY_ANYONE: Final = "by this call or by another"
 _NEVER_REVIEWED: Final = frozenset({EXISTENCE, Aspect.NAMES, Aspect.MATCHES})
@@ -84,11 +77,21 @@ class FileLog:
         name = local_path(source)
         if not name:
             return ""
-        if folder := folder_for(name):
+        joined = name
+        is_absolute = name[0] == "/" if _IS_POSIX else os.path.isabs(name)
+        if not is_absolute:
             self.is_relative = True
-        path = data_path(name, folder)
-        if path and climbs(name):  # `data_path` has resolved its links
-            self.read(Aspect.LINK, os.path.join(os.fsdecode(folder), name))
+            joined = os.path.join(os.fsdecode(os.getcwdb()), name)  # unlike `os.getcwd`, it has no hook
+        # ".." may follow a symbolic link, and so not lead back. The working directory has no links.
+        climbs = ".." in name.lstrip("./")
+        if climbs:
+            path = os.path.realpath(joined)
+        else:
+            path = os.path.normpath(joined) if _IS_POSIX else os.path.abspath(joined)
+        if not is_data(path):
+            return ""
+        if climbs:
+            self.read(Aspect.LINK, joined)
         return path
 
     def read(self, aspect: Aspect, path: str, memos: Sequence[str] = ()) -> None:
@@ -132,16 +135,18 @@ class FileLog:
         for file in files:
             self.read(Aspect.CONTENTS, file, memos)
 
-    def add(self, use: Use, path: str, memos: Sequence[str] = ()) -> None:
-        """Note a call of `os.stat` or the like."""
-        if use is TEST:
-            self._tested.add(path)
-        self.read(ASPECT_OF_USE[use], path, memos)
-        if use is FIND_TO_OPEN:
-            self.name(path)
-            # A named file counts only when this call ends, and other calls may get the helper's value before that.
-            if memos and state_of(EXISTENCE, path) == FILE:
-                self.read(_aspect_of(path), path, memos)
+    def test(self, path: str, memos: Sequence[str]) -> None:
+        """Note that the user's code asks whether a path exists. That counts even if the call then creates the file."""
+        self._tested.add(path)
+        self.read(EXISTENCE, path, memos)
+
+    def find_to_open(self, path: str, memos: Sequence[str]) -> None:
+        """Note that a library looks for a path, and may go on to open it in native code."""
+        self.read(EXISTENCE, path, memos)
+        self.name(path)
+        # A named file counts only when this call ends, and other calls may get the helper's value before that.
+        if memos and state_of(EXISTENCE, path) == FILE:
+            self.read(_aspect_of(path), path, memos)
 
     def write(self, path: str, memos: Sequence[str] = ()) -> None:
         """Note a file or a whole folder that is about to be written or deleted."""

@@ -17,7 +17,6 @@ from typing import Any, Final
 import msgspec
 
 from agentflow.execution.cache.observing.computing import parts_of_installed
-from agentflow.execution.cache.observing.hidden_reads import why_reads_are_hidden
 from agentflow.execution.cache.observing.memos import Memo
 from agentflow.execution.cache.observing.patches import bypasses_hook
 from agentflow.execution.file_facts.paths import file_names, leaves
@@ -26,6 +25,7 @@ from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.global_state.callers import memo_name
 from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.pauses import only_pauses
+from agentflow.introspection.bytecode import nested_code
 from agentflow.introspection.clock import ClockUse, clock_in, parses_dates
 from agentflow.introspection.code_reading import reading_of
 
@@ -59,6 +59,13 @@ _NATIVE_READERS: Final = {
 }
 """Functions that are known to open files in native code. If a call names one and no file is seen, one was missed."""
 
+_FILE_SYSTEM_USES: Final = frozenset(
+    {"SubTreeFileSystem", "get_file_info", "open_input_file", "open_input_stream", "open_output_stream"}
+)
+"""Names by which code uses the file systems of Arrow, whose methods cannot be patched."""
+
+_REMOTE: Final = frozenset({"AzureFileSystem", "GcsFileSystem", "HadoopFileSystem", "S3FileSystem"})
+
 
 # Pickled into homes: its module, its name and the order of its fields must stay.
 class Hints(msgspec.Struct, frozen=True, array_like=True):
@@ -75,7 +82,7 @@ class Hints(msgspec.Struct, frozen=True, array_like=True):
     unhooked : str
         The name of a function that it reaches and that `bypasses_hook`.
     uncacheable_reason : str
-        Its `why_reads_are_hidden`.
+        Its `_why_reads_are_hidden`.
     reading_memos : tuple of Memo
         The memoized helpers that it reaches and that may be out of date.
     has_path : bool
@@ -142,7 +149,7 @@ def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
         names=tuple(name for name in dict.fromkeys(file_names(values)) if not name.endswith(".log")),
         memos=tuple(filter(None, (memo_name(fn.__code__, fn.__globals__) for fn in functions))),
         unhooked=next((native.__name__ for native in hashed.natives if bypasses_hook(native)), ""),
-        uncacheable_reason=why_reads_are_hidden(functions),
+        uncacheable_reason=_why_reads_are_hidden(functions),
         reading_memos=memos,
         has_path=installed.has_path or any(map(_is_path_piece, texts)),
         is_opaque=installed.is_opaque or hashed.is_partial,
@@ -151,6 +158,18 @@ def hints_of(hashed: CodeHash, memos: tuple[Memo, ...] = ()) -> Hints:
         clocks=clock_in(own, texts, variables),
         parses_dates=parses_dates(own),
         ignored=tuple(name for fn in own for name in ignored_by(fn)),
+    )
+
+
+def _why_reads_are_hidden(functions: Iterable[FunctionType]) -> str:
+    """Return the reason not to store a result if some code uses a local file system of Arrow and declares no file."""
+    names = {(name, fn) for fn in functions for code in nested_code(fn.__code__) for name in code.co_names}
+    if not (uses := _FILE_SYSTEM_USES.intersection(name for name, _ in names)):
+        return ""
+    if any(name == "File" or _REMOTE & {name, type(fn.__globals__.get(name)).__name__} for name, fn in names):
+        return ""
+    return (
+        f"the files of {min(uses)}() cannot be observed; use `open`, or write af.File(path) in the function"
     )
 
 

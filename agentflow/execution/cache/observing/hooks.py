@@ -11,17 +11,18 @@ import os
 import re
 import sys
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
-from agentflow.execution.cache.observing.observer import Observer
 from agentflow.execution.cache.observing.patches import Hook, HookTable
-from agentflow.execution.cache.observing.uses import PATH_MODULES, Use, use_of_stat
 from agentflow.execution.cache.reasons import APPENDS
-from agentflow.execution.file_facts.facts import DATABASE, Aspect, display_path
+from agentflow.execution.file_facts.facts import DATABASE, EXISTENCE, METADATA, Aspect, display_path
 from agentflow.execution.file_facts.folder_watch import WATCH
 from agentflow.execution.file_facts.paths import file_names
 from agentflow.execution.file_facts.replaced_files import replaced_file_reason
 from agentflow.execution.global_state.callers import Caller, caller
+
+if TYPE_CHECKING:
+    from agentflow.execution.cache.observing.observation import Observation
 
 _PATH_KEYWORDS: Final = frozenset(
     {
@@ -31,6 +32,9 @@ _PATH_KEYWORDS: Final = frozenset(
         *("database", "name", "store", "uri", "where"),
     }
 )
+_PATH_MODULES: Final = frozenset({"genericpath", "ntpath", "os", "pathlib", "posixpath"})
+"""These only pass on a question of the user's code."""
+_MEASURING: Final = frozenset({"stat", "lstat", "getsize", "getmtime", "getctime"})
 _PATH_WORD: Final = re.compile(r"[^\s*-][^\s*]*[./\\][^\s*]+")
 _VIRTUAL_PATH: Final = re.compile(r"/vsi|\w\w+:")
 """Matches GDAL's names for a part of a file, such as `NETCDF:a.nc:rain`. Only the watch of folders sees that file."""
@@ -49,7 +53,7 @@ _SQL_RANDOM: Final = re.compile(
 _SQL_SEED: Final = re.compile(r"\b(setseed|repeatable)\b|\((system|bernoulli|reservoir)\s*,", re.IGNORECASE)
 
 
-def _path(observer: Observer, source: Any) -> tuple[str, Caller] | None:
+def _path(observer: Observation, source: Any) -> tuple[str, Caller] | None:
     """Return the absolute path in an argument and the caller, if that use counts."""
     path = observer.files.path_of(source)
     if not path:
@@ -61,7 +65,7 @@ def _path(observer: Observer, source: Any) -> tuple[str, Caller] | None:
     return path, stack
 
 
-def _paths(observer: Observer, sources: Any) -> Iterator[tuple[str, Caller]]:
+def _paths(observer: Observation, sources: Any) -> Iterator[tuple[str, Caller]]:
     """Do the same for an argument that may be a list."""
     for source in sources if isinstance(sources, (list, tuple)) else (sources,):
         if found := _path(observer, source):
@@ -81,7 +85,7 @@ def _mode(args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
 # --- Python's files ---------------------------------------------------------------------------------------------
 
 
-def _open(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _open(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     if kwargs and kwargs.get("opener"):  # it decides which file is meant, and calls `os.open`
         return
     found = _path(observer, _argument(0, args, kwargs))
@@ -102,35 +106,50 @@ def _open(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
         WATCH.explain(path, is_written=True)
 
 
-def _open_descriptor(observer: Observer, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None) -> None:
+def _open_descriptor(
+    observer: Observation, path: Any, flags: int, mode: int = 0, *, dir_fd: Any = None
+) -> None:
     if dir_fd is None and not os.path.isdir(path):
         access = "w" if flags & (os.O_WRONLY | os.O_TRUNC | os.O_EXCL) else "r"
         _open(observer, path, "a" if flags & os.O_APPEND else access)
 
 
-def _stat(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
-    if dir_fd is None and (found := _path(observer, path)):
-        absolute, stack = found
-        if (use := use_of_stat(stack)) is not None:
-            observer.files.add(use, absolute, stack.memos)
+def _stat(observer: Observation, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
+    if dir_fd is not None or (found := _path(observer, path)) is None:
+        return
+    absolute, stack = found
+    if stack.packages <= _PATH_MODULES:
+        called_by_user = stack.between[-1].f_code.co_name if stack.between else "stat"
+        if called_by_user in _MEASURING:
+            observer.files.read(METADATA, absolute, stack.memos)
+        elif called_by_user in ("resolve", "realpath"):
+            observer.files.read(EXISTENCE, absolute, stack.memos)
+        else:
+            observer.files.test(absolute, stack.memos)
+    elif "glob" in stack.packages:  # only a pattern's matches count, not the other files of their folders
+        return
+    elif stack.packages <= sys.stdlib_module_names:  # it looks for the file for its own purposes
+        observer.files.read(EXISTENCE, absolute, stack.memos)
+    else:
+        observer.files.find_to_open(absolute, stack.memos)
 
 
-def _exists(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _exists(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     for path, stack in _paths(observer, _argument(0, args, kwargs)):
-        if stack.packages <= PATH_MODULES:
-            observer.files.add(Use.TEST, path, memos=stack.memos)
+        if stack.packages <= _PATH_MODULES:
+            observer.files.test(path, stack.memos)
         else:
             _stat(observer, path)
 
 
-def _follow_link(observer: Observer, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
+def _follow_link(observer: Observation, path: Any, *, dir_fd: Any = None, **_: Any) -> None:
     for found, stack in _paths(observer, path if dir_fd is None else None):
         observer.files.read(Aspect.LINK, found, stack.memos)
 
 
-def _list(observer: Observer, path: Any = None) -> None:
+def _list(observer: Observation, path: Any = None) -> None:
     for found, stack in _paths(observer, path or "."):
-        if "glob" in stack.packages:  # see `use_of_stat`
+        if "glob" in stack.packages:  # see `_stat`
             continue
         observer.files.read(Aspect.NAMES, found, stack.memos)
         user_scans = stack.user and not stack.between and "scandir" in stack.user.f_code.co_names
@@ -139,7 +158,7 @@ def _list(observer: Observer, path: Any = None) -> None:
                 observer.files.read(Aspect.METADATA, os.path.join(found, name), stack.memos)
 
 
-def _glob(observer: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
+def _glob(observer: Observation, pathname: Any, *, root_dir: Any = None, **_: Any) -> None:
     pattern = os.fsdecode(pathname)
     root = "" if os.path.isabs(pattern) else observer.files.path_of(root_dir or ".")
     if root or os.path.isabs(pattern):
@@ -147,28 +166,28 @@ def _glob(observer: Observer, pathname: Any, *, root_dir: Any = None, **_: Any) 
             observer.files.read(Aspect.MATCHES, path, stack.memos)
 
 
-def _change(observer: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+def _change(observer: Observation, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
     for found, stack in _paths(observer, path if dir_fd is None else None):
         observer.files.write(found, stack.memos)
 
 
-def _copy(observer: Observer, src: Any, dst: Any, *_: Any, **__: Any) -> None:
+def _copy(observer: Observation, src: Any, dst: Any, *_: Any, **__: Any) -> None:
     _reads(0)(observer, src)
     is_into_folder = os.path.isdir(dst) and os.path.isfile(src)
     _change(observer, os.path.join(dst, os.path.basename(src)) if is_into_folder else dst)
 
 
-def _make_folder(observer: Observer, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
+def _make_folder(observer: Observation, path: Any, *_: Any, dir_fd: Any = None, **__: Any) -> None:
     for found, stack in _paths(observer, path if dir_fd is None else None):
         observer.files.make_folder(found, stack.memos)
 
 
-def _getcwd(observer: Observer) -> None:
+def _getcwd(observer: Observation) -> None:
     observer.files.is_relative = True
 
 
 def _start_program(
-    observer: Observer, _process: Any, args: Any, *_: Any, cwd: Any = None, shell: bool = False, **__: Any
+    observer: Observation, _process: Any, args: Any, *_: Any, cwd: Any = None, shell: bool = False, **__: Any
 ) -> None:
     given = list(map(os.fsdecode, args if isinstance(args, list | tuple) else [args]))
     parts = [part for word in given for part in re.findall(r"""[^\s'"<>|;=]+""", word)]
@@ -190,17 +209,17 @@ def _start_program(
         observer.watch(places, os.path.basename(parts[0]) if is_users and parts else "")
 
 
-def _send_to_process(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _send_to_process(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     observer.watch()
     _name_files(observer, *args, *kwargs.values())
 
 
-def _name_files(observer: Observer, *values: Any) -> None:
+def _name_files(observer: Observation, *values: Any) -> None:
     for path, _by in _paths(observer, list(file_names(values, depth=5))):
         observer.files.name(path)
 
 
-def _run_in_parallel(observer: Observer, parallel: Any, /, *_: Any, **__: Any) -> Any:
+def _run_in_parallel(observer: Observation, parallel: Any, /, *_: Any, **__: Any) -> Any:
     """Note the files in the calls of joblib, as it takes them from their generator."""
     if parallel.n_jobs != 1:
         observer.watch()
@@ -215,7 +234,7 @@ def _run_in_parallel(observer: Observer, parallel: Any, /, *_: Any, **__: Any) -
 # --- Native readers and writers ---------------------------------------------------------------------------------
 
 
-def _read_data_set(observer: Observer, source: Any) -> list[str]:
+def _read_data_set(observer: Observation, source: Any) -> list[str]:
     """Note that the call reads a data set, and return its paths."""
     if isinstance(source, bytes):  # bytes are the data itself
         return []
@@ -229,7 +248,7 @@ def _read_data_set(observer: Observer, source: Any) -> list[str]:
 def _reads(at: int) -> Hook:
     """Return the hook of a function that reads the data set in the argument at this position."""
 
-    def hook(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    def hook(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
         _read_data_set(observer, _argument(at, args, kwargs))
 
     return hook
@@ -243,7 +262,7 @@ def _writes(at: int) -> Hook:
 def _watched(hook: Hook) -> Hook:
     """Extend the hook of a native reader or writer, which may open further files. No event would show a missing one."""
 
-    def extended(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+    def extended(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
         source = _argument(0, args, kwargs)
         if not (isinstance(source, str) and _VIRTUAL_PATH.match(source)):
             hook(observer, *args, **kwargs)
@@ -252,18 +271,18 @@ def _watched(hook: Hook) -> Hook:
     return extended
 
 
-def _reads_or_writes(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _reads_or_writes(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     hook = _writes(0) if str(_mode(args, kwargs)).startswith("w") else _reads(0)
     hook(observer, *args, **kwargs)
 
 
-def _xarray_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _xarray_reads(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     paths = _read_data_set(observer, _argument(0, args, kwargs))
     if reason := replaced_file_reason(paths):
         observer.uncacheable_reason = reason
 
 
-def _declare(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _declare(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     observer.declares_files = True
     _reads(1)(observer, *args, **kwargs)
 
@@ -272,7 +291,7 @@ def _method(hook: Hook) -> Hook:
     return lambda observer, _self, /, *args, **kwargs: hook(observer, *args, **kwargs)
 
 
-def _connect(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _connect(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     database = _argument(0, args, kwargs)
     if not str(database).startswith(":") and (found := _path(observer, database)):
         path, stack = found
@@ -281,13 +300,13 @@ def _connect(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
             files.read(DATABASE, path + suffix, stack.memos)
 
 
-def _connect_engine(observer: Observer, engine: Any, *_: Any, **__: Any) -> None:
+def _connect_engine(observer: Observation, engine: Any, *_: Any, **__: Any) -> None:
     """Note the file of a SQLAlchemy engine, whose pool may have connected before the call."""
     if engine.name in ("sqlite", "duckdb"):
         _connect(observer, engine.url.database)
 
 
-def _query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _query(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     """Note the files that a query of DuckDB names, in its text or in its parameters."""
     pending = [*args, *kwargs.values()]
     sql = next((value for value in pending if isinstance(value, str)), "")
@@ -309,14 +328,14 @@ def _query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
             _read_data_set(observer, value)
 
 
-def _duckdb_connect(observer: Observer, /, *args: Any, **kwargs: Any) -> Any:
+def _duckdb_connect(observer: Observation, /, *args: Any, **kwargs: Any) -> Any:
     if _argument(0, args, kwargs) in (None, "", ":memory:"):
         return lambda connect: lambda *args, **kwargs: observer.catalogs.add_empty(connect(*args, **kwargs))
     _connect(observer, *args, **kwargs)
     return None
 
 
-def _duckdb_query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_query(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     """Note the files of a query, and those of the views that it uses."""
     _query(observer, *args, **kwargs)
     connection, sql = observer.catalogs.split(*args, *kwargs.values())
@@ -335,11 +354,11 @@ def _duckdb_query(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
             )
 
 
-def _duckdb_register(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_register(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     observer.catalogs.replace(*observer.catalogs.split(*args, *kwargs.values()))
 
 
-def _duckdb_reads(observer: Observer, /, *args: Any, **kwargs: Any) -> None:
+def _duckdb_reads(observer: Observation, /, *args: Any, **kwargs: Any) -> None:
     """Note a source, which may follow a connection."""
     sources = [value for value in args if isinstance(value, str | os.PathLike | list | tuple)]
     _reads(0)(observer, *sources, **kwargs)
