@@ -64,7 +64,7 @@ def make_jobs() -> dict[str, Callable[[], object]]:
 
 def observed(job: Callable[[], object]) -> None:
     facts._remembered.cache_clear()  # as for files that no earlier task has read
-    observation = Observation(functools.partial(job), [Hints()])
+    observation = Observation(functools.partial(job), Hints())
     findings = observation.close(job())
     assert not findings.uncacheable_reason, findings
 

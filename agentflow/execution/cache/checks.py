@@ -14,9 +14,9 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.task_ids import ParsedId
 from agentflow.execution.cache.ambient import Ambient, begin_call, end_call
-from agentflow.execution.cache.observing.hints import Hints
+from agentflow.execution.cache.observing.hints import Hints, combined
 from agentflow.execution.cache.observing.memos import detached
-from agentflow.execution.cache.observing.observation import BatchObserver, Findings, Observation
+from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observation
 from agentflow.execution.cache.observing.row_facts import with_facts_of_rows
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.cache.serving import NO_KEY, task_at
@@ -37,7 +37,7 @@ class CallChecks(NamedTuple):
     """What a call reads from the process that runs it, and the hints for its observation."""
 
     ambient: list[Ambient]
-    hints: Sequence[Hints]
+    hints: Hints
     is_cached: bool = True
 
 
@@ -54,11 +54,11 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Call
             continue
         if table.cache and (call := table.cache.calls.get(task_at(table, kind, at), NO_KEY)).digest:
             if (key := id(call.reaches)) not in shared:
-                shared[key] = CallChecks(call.ambient, [reach.hints for reach in call.reaches])
+                shared[key] = CallChecks(call.ambient, combined(reach.hints for reach in call.reaches))
             found[attempt] = shared[key]
         elif table.hints and (hints := hints_at(table, at)):
             if (key := id(hints)) not in shared:
-                shared[key] = CallChecks([], hints, is_cached=False)
+                shared[key] = CallChecks([], combined(hints), is_cached=False)
             found[attempt] = shared[key]
     return found
 
@@ -68,7 +68,7 @@ def _joint_checks(rows: Sequence[Order], table: CallTable) -> dict[AttemptId, Ca
     distinct = list({id(checks): checks for checks in checks_of(rows, table).values()}.values())
     if len(distinct) > 1:
         ambient = [each for checks in distinct for each in checks.ambient]
-        hints = [each for checks in distinct for each in checks.hints]
+        hints = combined(checks.hints for checks in distinct)
         distinct = [CallChecks(ambient, hints, is_cached=any(checks.is_cached for checks in distinct))]
     return {rows[0].attempt: distinct[0]} if distinct else {}
 
@@ -94,23 +94,33 @@ class BatchChecks(NamedTuple):
             return msgspec.structs.replace(hints, reading_memos=tuple(memos))
 
         distinct = {id(old): old for old in self.by_attempt.values()}
-        made = {key: old._replace(hints=list(map(adapted, old.hints))) for key, old in distinct.items()}
+        made = {key: old._replace(hints=adapted(old.hints)) for key, old in distinct.items()}
         return BatchChecks({attempt: made[id(old)] for attempt, old in self.by_attempt.items()})
 
     def observer(self, settings: CallerSettings, batch: contextlib.ExitStack | None) -> Checker:
-        shared = None if batch is None else batch.enter_context(contextlib.closing(BatchObserver()))
-        return Checker(self.by_attempt, settings, shared)
+        return Checker(self.by_attempt, settings, batch)
 
 
 class Checker:
     """Implements `worker.caching.Observer`. The batch's thread owns it."""
 
     def __init__(
-        self, checks: Mapping[AttemptId, CallChecks], settings: CallerSettings, shared: BatchObserver | None
+        self,
+        checks: Mapping[AttemptId, CallChecks],
+        settings: CallerSettings,
+        batch: contextlib.ExitStack | None,
     ) -> None:
         self._checks = checks
         self._settings = settings
-        self._shared = shared
+        self._is_batch = batch is not None
+        self._holds_hooks = False
+        """A batch holds them from its first observed call until it ends."""
+        if batch is not None:
+            batch.callback(self._release_hooks)
+
+    def _release_hooks(self) -> None:
+        if self._holds_hooks:
+            PATCHES.release(self, lingers=True)
 
     def prepare(self, attempt: AttemptId, call: functools.partial[Any]) -> None:
         checks = self._checks.get(attempt)
@@ -119,7 +129,12 @@ class Checker:
 
     def begin(self, attempt: AttemptId, call: functools.partial[Any]) -> Observation | None:
         checks = self._checks.get(attempt)
-        return None if checks is None else Observation(call, checks.hints, self._shared)
+        if checks is None:
+            return None
+        if self._is_batch and (not self._holds_hooks or PATCHES.may_vanish):
+            PATCHES.hold(self)
+            self._holds_hooks = True
+        return Observation(call, checks.hints, holds_hooks=not self._is_batch)
 
     def with_findings(
         self,

@@ -299,7 +299,7 @@ def test_a_call_that_outlasts_its_cluster_is_observed_to_its_end():
     with small_cluster() as older:
         assert_follows_tasks(older)
         with small_cluster(cache="cache"):
-            seen = Observation(functools.partial(read_in_thread), [Hints()])
+            seen = Observation(functools.partial(read_in_thread), Hints())
     findings = seen.close(read_in_thread())
     assert "input" in [Path(os.fsdecode(each.path)).name for each in findings.facts]
     until(lambda: not process_state.changes(), process_state.changes)

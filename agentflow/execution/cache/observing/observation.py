@@ -1,4 +1,4 @@
-"""The observation of one call, what it shares with the others of its batch, and its findings.
+"""The observation of one call, and its findings.
 
 Invariant: observing never fails a call. If it goes wrong, the result is not stored.
 """
@@ -21,7 +21,7 @@ from agentflow.execution.cache.observing.cache_hooks import CACHE_HOOKS
 from agentflow.execution.cache.observing.catalogs import Catalogs
 from agentflow.execution.cache.observing.environment import Lookups, observe_environment
 from agentflow.execution.cache.observing.file_log import FileLog
-from agentflow.execution.cache.observing.hints import Hints, combined, is_opaque, places_in
+from agentflow.execution.cache.observing.hints import Hints, is_opaque, places_in
 from agentflow.execution.cache.observing.hooks import FILE_HOOKS
 from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import MemoUse
@@ -99,26 +99,6 @@ def _unobserved(error: Exception) -> str:
     return f"what it did could not be observed ({type(error).__name__}: {error})"
 
 
-class BatchObserver:
-    """Holds the hooks from the first observed call of a batch until `close`. The batch's thread owns it."""
-
-    def __init__(self) -> None:
-        self._summaries: dict[int, Hints] = {}
-        """By the `id` of their hints."""
-
-    def prepare(self, hints: Sequence[Hints]) -> Hints:
-        """Have the hooks in place for a call, and combine its hints."""
-        summary = self._summaries.get(id(hints))
-        if summary is None or PATCHES.may_vanish:
-            PATCHES.hold(self)
-        return summary or self._summaries.setdefault(id(hints), combined(hints))
-
-    def close(self) -> None:
-        """Release the hooks."""
-        if self._summaries:
-            PATCHES.release(self, lingers=True)
-
-
 class Observation:
     """Observes a call in the current context, and in the threads that it starts, until `close`.
 
@@ -128,10 +108,10 @@ class Observation:
     ----------
     call : partial
         The call.
-    hints : sequence of Hints
-        Those of its code.
-    batch : BatchObserver, optional
-        That of its batch, unless it runs alone.
+    code : Hints
+        Those of all its code.
+    holds_hooks : bool
+        Whether it puts the hooks in place itself, as a call without a batch must.
 
     Attributes
     ----------
@@ -149,20 +129,18 @@ class Observation:
     _window: Window | None = None
     _memo_use: MemoUse | None = None
     _named: list[str] | None = None
-    _own_batch: BatchObserver | None = None
     _declared: frozenset[str] = frozenset()
     program = ""
 
-    def __init__(
-        self, call: functools.partial[Any], hints: Sequence[Hints], batch: BatchObserver | None = None
-    ) -> None:
+    def __init__(self, call: functools.partial[Any], code: Hints, *, holds_hooks: bool = True) -> None:
         if listener.get() is not None:  # a worker's thread may have been started by a task
             listener.set(None)
         self.is_open = True
         self._call = call
-        if batch is None:
-            batch = self._own_batch = BatchObserver()
-        code = self._code = batch.prepare(hints)
+        self._code = code
+        self._holds_hooks = holds_hooks
+        if holds_hooks:
+            PATCHES.hold(self)
         reason = (code.clocks or code.parses_dates) and clock_reason(
             call.func, call.args, call.keywords, [code]
         )
@@ -248,8 +226,8 @@ class Observation:
                 LOADS.remove(self._window)
             if self._memo_use is not None:
                 self._memo_use.close()
-            if self._own_batch is not None:
-                self._own_batch.close()
+            if self._holds_hooks:
+                PATCHES.release(self, lingers=True)
 
     def _begin(self, arguments: list[Any]) -> None:
         """Note the files that the call names, and watch folders if native code may open others."""

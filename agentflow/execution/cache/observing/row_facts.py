@@ -23,14 +23,11 @@ from agentflow.execution.file_facts.paths import file_names
 
 
 def with_facts_of_rows(
-    findings: Findings, call: functools.partial[Any], hints: Sequence[Hints], rereads: Mapping[str, int]
+    findings: Findings, call: functools.partial[Any], hints: Hints, rereads: Mapping[str, int]
 ) -> Findings:
     """Move some of the `facts` of a joint call to its `facts_of_rows`, given the `FileLog.rereads` of that call."""
     items, *constants = call.args
-    named_for_all = [
-        *file_names((*constants, *call.keywords.values())),
-        *(name for hint in hints for name in hint.names),
-    ]
+    named_for_all = [*file_names((*constants, *call.keywords.values())), *hints.names]
     rows_by_file = _rows_by_file(items, ignored=set(map(os.path.basename, named_for_all)))
     common: list[Fact] = []
     of_rows: list[list[Fact]] = [[] for _ in items]
