@@ -42,10 +42,9 @@ from agentflow.execution.cache.outdated import NAMED, Change, ChangeKind, change
 from agentflow.execution.cache.plan import Plan
 from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
-from agentflow.execution.cache.versions import read_note
+from agentflow.execution.cache.versions import Note, note, read_note
 from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget
-from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.reach.search import functions_in
 from agentflow.execution.reach.wrappers import Wrapper, function_in, unwrapped
 from agentflow.execution.submission.batches import InBatches
@@ -54,7 +53,6 @@ from agentflow.ids import TaskId
 from agentflow.introspection.cells import current_shell, variable_of
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.source import lambda_text
-from agentflow.objects.value_files import Damaged
 
 if TYPE_CHECKING:
     from agentflow.cluster.dataframes.lazy_row import WithRow
@@ -186,7 +184,7 @@ class _Map:
         self._rows_per_call = batch_sizes_in(flow).get(ParsedId(tasks[0]).stem or "", 1)
         self._has_warned = False
 
-    def report(self) -> list[tuple[Entry, list[bytes]]]:
+    def report(self) -> list[Note]:
         """Log the warning if it is due, and return the entries of the trail that must be written."""
         spans = _sample(len(self._tasks))
         items = self._items(spans)
@@ -207,11 +205,11 @@ class _Map:
         for key, step in changed.items():
             earlier = msgspec.structs.replace(results[key].step, earlier=None) if key in results else None
             whole = msgspec.structs.replace(step, reason=finding.reason if finding else "", earlier=earlier)
-            entries.append(_entry(key, whole))
+            entries.append(note(key, whole))
         if changed:
             keys = [step.key for step in changed.values()][:_RECENT_RESULTS]
             keys += [entry.key for entry in recent[:_RECENT_RESULTS]]  # this run may store none
-            entries.append(_entry(digest_of("recent results", self._function), keys))
+            entries.append(note(digest_of("recent results", self._function), keys))
         return entries
 
     def note_execution(self) -> None:
@@ -238,16 +236,14 @@ class _Map:
 
     # --- Seeded items ---------------------------------------------------------------------------------------
 
-    def report_moves(self, seed: TaskSeed) -> list[tuple[Entry, list[bytes]]]:
+    def report_moves(self, seed: TaskSeed) -> list[Note]:
         """Log a warning if items are computed again because they have moved. Return the order, if it must be written."""
         key = digest_of(
             "order", self._name, self._plan.keys.calls[self._tasks[0]].checksums(()).parts, seed.label
         )
         items = [(task, item) for task in self._tasks for item in self._identities(task)]
-        new, old = [item for _, item in items], []
-        if found := self._folder.find_all([key], refreshes=False).get(key):
-            with suppress(OSError, Damaged):  # it was evicted meanwhile, which costs only the message
-                old = msgspec.msgpack.decode(self._folder.packed_value(key, found.entry.digest))
+        new = [item for _, item in items]
+        old = read_note(self._folder, key, list[bytes]) or []
         left = Counter(was for was, item in itertools.zip_longest(old, new) if was and was != item)
         arrived = Counter(
             item
@@ -265,7 +261,7 @@ class _Map:
             )
         if new == old:
             return []
-        return [_entry(key, new)]
+        return [note(key, new)]
 
     def _identities(self, task: TaskId) -> list[bytes]:
         """Identify each item of a task without its stream and its row's label, which move with it. Empty bytes are unknown."""
@@ -489,11 +485,6 @@ def _sample(count: int) -> dict[int, int]:
     return spans
 
 
-def _entry(key: bytes, value: Any) -> tuple[Entry, list[bytes]]:
-    packed = msgspec.msgpack.encode(value)
-    return Entry(key, digest_of(packed), created=time.time()), [packed]
-
-
 def _expression_of(wrapped: Any) -> str:
     """Return the code by which the program refers to a task's function, as far as its variables show it."""
     fn, given = unwrapped(wrapped), wrapped
@@ -520,7 +511,5 @@ def _row_wrapper(fn: Any) -> WithRow | None:
 
 
 def _digest(value: Any) -> bytes:
-    try:
-        return ArgumentHash(Budget(_ROW_BYTES_MAX)).digest_of(value)
-    except Incomparable:  # a large row is not hashed again for the sake of a message
-        return b""
+    """Return empty bytes for a large row, which is not hashed again for the sake of a message."""
+    return ArgumentHash(Budget(_ROW_BYTES_MAX)).digest_or_empty(value)

@@ -6,7 +6,6 @@ Those variables are facts of an entry and no part of its key, so an `Acceptance`
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
@@ -15,7 +14,7 @@ import msgspec
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.keys import KeyChecksums
-from agentflow.execution.cache.versions import Note, read_note
+from agentflow.execution.cache.versions import Note, note, read_note
 from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of
 from agentflow.execution.fingerprints.digests import digest_of
 
@@ -58,8 +57,7 @@ def notes_accepting(
             for second in changes
             if first.name == second.name and second.before in (first.before, first.after)
         ]
-        packed = msgspec.msgpack.encode(sorted({*earlier, *extended, *changes}))
-        notes.append((Entry(key, digest_of(packed), function=function, created=time.time()), [packed]))
+        notes.append(note(key, sorted({*earlier, *extended, *changes}), function))
     return notes
 
 

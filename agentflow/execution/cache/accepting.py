@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from agentflow._util.text import plural, seconds
+from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
@@ -68,10 +69,11 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
     if change := new.change_beyond_edit(old.version):
         raise _refusal(name, f"{change} has changed, which is always compared. To use the results, undo that")
     folder.prepare()
-    notes = [note(acceptance_key(new.digest), fn, Acceptance(old.version.digest, old.in_keys))]
+    stored_name = sendable(name_of(fn))
+    notes = [note(acceptance_key(new.digest), Acceptance(old.version.digest, old.in_keys), stored_name)]
     # It becomes the most recently used version, since the next edit may come before any run.
     if read_note(folder, key := version_key(new.identity, new.in_key), Version) is None:
-        notes.append(note(key, fn, new))
+        notes.append(note(key, new, stored_name))
     earlier = history.results_of([old.version.digest, *history.accepted_for(old.version.digest)])
     if earlier and (changes := unaccepted_changes(folder, earlier[0])):
         notes += notes_accepting(folder, changes, earlier)

@@ -7,14 +7,13 @@ that. A write is noticed only after some calls have been stored, so it is noted 
 from __future__ import annotations
 
 import functools
-import time
 from typing import Final
 
 import msgspec
 
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import KeyChecksums, RunKeys
-from agentflow.execution.cache.versions import Note, read_note
+from agentflow.execution.cache.versions import Note, note, read_note
 from agentflow.execution.fingerprints.digests import digest_of
 
 LOST_WRITE: Final = "its stored result is from a call whose write to a copied variable was lost"
@@ -22,9 +21,7 @@ LOST_WRITE: Final = "its stored result is from a call whose write to a copied va
 
 def notes_of_lost_write(function: str, parts: dict[str, int]) -> list[Note]:
     """Return the notes for a function, given the `KeyChecksums.parts` of its call."""
-    packed = msgspec.msgpack.encode(True)
-    keys = _key_of_name(function), _key_of_code(function, parts)
-    return [(Entry(key, digest_of(packed), function=function, created=time.time()), [packed]) for key in keys]
+    return [note(key, True, function) for key in (_key_of_name(function), _key_of_code(function, parts))]
 
 
 def has_lost_write(keys: RunKeys, entry: Entry) -> bool:

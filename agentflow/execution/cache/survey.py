@@ -265,10 +265,7 @@ def _digest_of(folder: CacheFolder | None, value: Any, replaced: Replaced) -> by
     """Implement `set_up_state.Digester` with the digest of a key."""
     survey = Survey(Budget(math.inf), folder)
     survey.replaced = replaced
-    try:
-        return survey.digest_of(value)
-    except Incomparable:
-        return b""
+    return survey.digest_or_empty(value)
 
 
 def _noted_settings(folder: CacheFolder, key: bytes) -> bytes | None:
@@ -302,11 +299,8 @@ def _surveyed(template: NumberTemplate) -> tuple[bytes, bytes, dict[str, int]]:
 def memos_in(code: Any) -> tuple[Memo, ...]:
     """Return the `memos` of comparable code, for a run without a cache."""
     survey = Survey(Budget(math.inf), None)
-    try:
-        survey.digest_of(code)
-    except Incomparable:  # another thread has changed it since its mark was taken, which `reuse=` will notice
-        return ()
-    return survey.memos
+    # Without a digest, another thread has changed it since its mark was taken, which `reuse=` will notice.
+    return survey.memos if survey.digest_or_empty(code) else ()
 
 
 def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None, value: Any) -> Inputs:
@@ -314,19 +308,14 @@ def _inputs_of(helper: Any, ignored: frozenset[str], folder: CacheFolder | None,
     survey = Survey(Budget(math.inf), folder)
     survey._ignored = ignored
     survey.is_new(helper)
-    is_comparable = True
-    try:
-        digest = survey.digest_of(value)
-    except Incomparable:
-        is_comparable = False
-        digest = os.urandom(16)  # it equals no other
+    digest = survey.digest_or_empty(value)
     return Inputs(
-        digest=digest,
+        digest=digest or os.urandom(16),  # that equals no other
         variables={name: crc for name, crc in survey.parts.items() if not is_package_part(name)},
         ambient=tuple(ambient.digest for ambient in ambient_of(survey._reads)),
         reads_environment=any(module == ENVIRONMENT for module, _ in survey._reads),
         has_helpers=any(type(other) is MEMOIZED for other in survey._memoized if other is not helper),
-        only_computes=is_comparable and not ignored and only_computes(survey),
+        only_computes=bool(digest) and not ignored and only_computes(survey),
     )
 
 

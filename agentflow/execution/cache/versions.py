@@ -47,7 +47,7 @@ from agentflow.objects.value_files import Damaged
 _T = TypeVar("_T")
 
 Note: TypeAlias = tuple[Entry, list[bytes]]
-"""An entry about a function, and its value."""
+"""An entry that is no result, and its value."""
 
 _ATTRIBUTE_BYTES: Final = 1 << 14
 """An attribute of a callable object is hashed again, to name it in a message, only up to this size."""
@@ -140,7 +140,7 @@ class Versions:
                 version = describe(code, fingerprinter, reaches)
             except Incomparable:  # another thread has changed it, so its results will not be stored either
                 return b"", []
-            self._new.append(note(key, code, version))
+            self._new.append(note(key, version, sendable(name_of(code))))
         accepted = (pair for each in acceptances(self._folder, version.digest) for pair in each.in_keys)
         return key, [in_key for wrappers, in_key in accepted if wrappers == version.wrappers]
 
@@ -233,12 +233,11 @@ def _without_function(fn: Any) -> Any:
 # --- In the folder ------------------------------------------------------------------------------------------
 
 
-def note(key: bytes, fn: Any, value: Version | Acceptance) -> Note:
-    """Return the entry that stores a fact about a function."""
+def note(key: bytes, value: Any, function: str = "") -> Note:
+    """Return the entry that stores a value beside the results. `Cache.clear` deletes it with those of its `function`."""
     packed = msgspec.msgpack.encode(value)
     identity = value.identity if isinstance(value, Version) else b""
-    name = sendable(name_of(fn))
-    return Entry(key, digest_of(packed), function=name, created=time.time(), call=identity), [packed]
+    return Entry(key, digest_of(packed), function=function, created=time.time(), call=identity), [packed]
 
 
 def version_key(identity: bytes, in_key: bytes) -> bytes:

@@ -251,10 +251,7 @@ class Fingerprinter:
         hashed = ArgumentHash(self._budget)
         hashed.has_whole_clients = True  # the cookies of a session may be all that a task has produced
         hashed.counts_extras = True  # the digest of a result has no former version
-        try:
-            digest = hashed.digest_of(value)
-        except Incomparable:
-            digest = b""
+        digest = hashed.digest_or_empty(value)
         return digest, _code_in([hashed]), bool(digest) and hashed.is_built_in
 
     def is_shared(self, mark: Mark) -> bool:

@@ -137,6 +137,13 @@ class ValueHash:
             raise Incomparable(f"reading it raised {type(error).__name__}: {error}") from error
         return self._hash.digest()
 
+    def digest_or_empty(self, value: Any) -> bytes:
+        """Hash a value, and return empty bytes if it is incomparable."""
+        try:
+            return self.digest_of(value)
+        except Incomparable:
+            return b""
+
     def add(self, value: Any) -> None:
         """Add a value to the hash."""
         kind = type(value)

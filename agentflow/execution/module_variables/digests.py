@@ -11,7 +11,6 @@ from typing import Any, Final
 
 from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
 from agentflow.execution.fingerprints.value_hash import Budget
-from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.reach.finding import ModuleVariable
 
 ENVIRONMENT: Final = ""
@@ -38,10 +37,7 @@ def digest_anywhere(value: Any, replaced: Replaced) -> bytes:
     """Return a digest that is the same in each process that has an equal value; empty if there is none."""
     hashed = _Hash(Budget(math.inf))
     hashed.replaced = replaced
-    try:
-        return hashed.digest_of(value)
-    except Incomparable:
-        return b""
+    return hashed.digest_or_empty(value)
 
 
 def replacing(values: Mapping[ModuleVariable, Any]) -> Replaced:

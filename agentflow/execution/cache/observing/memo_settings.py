@@ -17,7 +17,6 @@ from agentflow.execution.fingerprints.calls import CODE_BYTES
 from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.value_hash import Budget
-from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.reach.finding import CONSTRUCTORS, called_among
 from agentflow.execution.reach.plain_data import PlainParts, plain_without
@@ -155,8 +154,5 @@ def _parts_written(chains: Collection[Chain], owners: Collection[str]) -> Iterat
 
 def _digest_of_client(value: Any) -> bytes:
     hashed = CodeHash(Budget(CODE_BYTES))
-    try:
-        digest = hashed.digest_of(value)
-    except Incomparable:  # a client is small, and is understood
-        return b""
+    digest = hashed.digest_or_empty(value)  # a client is small, and is understood
     return digest if hashed.has_filtered_client else b""
