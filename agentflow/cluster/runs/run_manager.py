@@ -36,7 +36,6 @@ from agentflow.cluster.runs.results import COMPLETED, wait_for
 from agentflow.cluster.runs.run import Cancelled, Run, progress_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.draws import Draws
-from agentflow.cluster.submitting.handle_checks import check_handles
 from agentflow.cluster.submitting.slot_shortage import SlotShortage, count_slots
 from agentflow.cluster.submitting.submit import map_flow
 from agentflow.core.control.commands import (
@@ -69,7 +68,6 @@ from agentflow.errors import (
 )
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.fingerprints.calls import Fingerprinter
-from agentflow.execution.module_variables.unsent import changed_variables
 from agentflow.execution.placement.function_placement import Variables
 from agentflow.execution.reach.definitions import definitions_of
 from agentflow.execution.reach.search import Reached, Search
@@ -78,7 +76,6 @@ from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.marks import CodeMarks, differing_part, marks_of, note_retry
 from agentflow.execution.submission.repeats import Repeats, note_submission
 from agentflow.execution.submission.shared_globals import GlobalsWatch, SharedGlobals
-from agentflow.execution.submission.table_futures import mark_futures
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.telemetry.tracing import spans_here
@@ -406,6 +403,8 @@ class RunManager:
         )
         # On threads alone a task can use the future itself, as it would in a plain loop.
         if future_types() and (self.backend.sends_functions() or "processes" in table.executors):
+            from agentflow.execution.submission.table_futures import mark_futures
+
             mark_futures(table)
         if found.existing is not None:
             command = found.existing.add_to(command, table)
@@ -433,6 +432,8 @@ class RunManager:
     def _choose_placements(self, command: SubmitRun, table: CallTable, search: Search) -> SubmitRun:
         """Choose threads or processes for each function, and return the command with the rules that suit the choice."""
         if has_handles():  # the search takes as long as pickling the calls
+            from agentflow.cluster.submitting.handle_checks import check_handles
+
             check_handles(self.backend, command, table)
         self.backend.place(command, table, search)
         if not table.placements:
@@ -1068,6 +1069,10 @@ def _note_changed_variables(
         is_covered = placement and (placement.has_local_processes or placement.variables is Variables.SHARED)
         if call is not None and not is_covered:
             code += [call.fn, *call.args, *call.kwargs.values()]
+    if not code:
+        return
+    from agentflow.execution.module_variables.unsent import changed_variables
+
     initializer = table.settings.initializer
     set_up = initializer.call if initializer else None
     if changed := changed_variables(search, code, set_up, is_at_home=is_at_home):

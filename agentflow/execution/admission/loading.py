@@ -10,13 +10,16 @@ from __future__ import annotations
 import functools
 import importlib
 from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
 
 from agentflow.execution.module_variables.digests import digest_of_variables
-from agentflow.execution.module_variables.following import ModuleValues
 from agentflow.execution.placement.function_placement import FunctionPlacement
 from agentflow.execution.processes.process_batch import prepare_process
 from agentflow.execution.reach.finding import is_imported
 from agentflow.executors.base import CallOutcome
+
+if TYPE_CHECKING:
+    from agentflow.execution.module_variables.following import ModuleValues
 
 
 def loading_call(placements: Sequence[FunctionPlacement]) -> Callable[[], str]:

@@ -6,18 +6,18 @@ import sys
 from collections.abc import Mapping
 from typing import Any
 
-from agentflow.execution.engines.on_dask import DaskAdapter
-from agentflow.execution.engines.on_ray import RayAdapter
 from agentflow.executors.adapter import Adapter
 from agentflow.executors.engines import RayExecutor
 
 
 def adapter_for(executor: Any, keywords: Mapping[str, Any] | None = None) -> Adapter | None:
     """Return a new adapter for an `executor=` argument, or None. `keywords` go to each `submit` of Dask."""
-    if isinstance(executor, str):
-        return RayAdapter(RayExecutor().options) if executor == "ray" else None
+    if isinstance(executor, str) and executor == "ray":
+        executor = RayExecutor()
     # The user's subclass may do more in `submit`, which an adapter would bypass.
     if type(executor) is RayExecutor:
+        from agentflow.execution.engines.on_ray import RayAdapter
+
         return RayAdapter(executor.options)
     if (distributed := sys.modules.get("distributed")) is None:
         return None
@@ -28,5 +28,7 @@ def adapter_for(executor: Any, keywords: Mapping[str, Any] | None = None) -> Ada
         "_client",
         "_kwargs",
     }:
+        from agentflow.execution.engines.on_dask import DaskAdapter
+
         return DaskAdapter(executor._client, {**executor._kwargs, **(keywords or {})})
     return None

@@ -22,6 +22,7 @@ def installed_name(thing: Any) -> str:
 
     Examples
     --------
+    >>> import os
     >>> installed_name(os.path.basename).endswith(":basename"), installed_name(lambda: 1)
     (True, '')
     """

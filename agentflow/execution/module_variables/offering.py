@@ -45,7 +45,7 @@ from agentflow.execution.reach.plain_data import is_record
 from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.blobs import Blobs
 from agentflow.execution.task_context.once_per_process import OncePerProcess
-from agentflow.executors.own_modules import OwnModules, module_attribute
+from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.memoized import MEMOIZED
 from agentflow.introspection.reach import ABSENT, SCALARS
 from agentflow.objects.temporary_values import TemporaryValue
@@ -105,7 +105,6 @@ class ModuleOffers:
     def __init__(self, blobs: Blobs) -> None:
         self._blobs = blobs
         self._lock = threading.RLock()
-        self._own = OwnModules()
         self._known: dict[ModuleVariable, _Known] = {}
         self._latest: tuple[Offers, Offered] | None = None
         self._classes: weakref.WeakSet[type] = weakref.WeakSet()
@@ -128,8 +127,6 @@ class ModuleOffers:
             Whether the calls get the results of others, and whether there is only one call.
         """
         with self._lock:
-            if not self._own.files():
-                return None
             roots = [*code, initializer, *(self._classes if takes_results else ())]
             in_values: list[Any] = []
             used = UsedVariables(search, roots)

@@ -28,7 +28,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -36,14 +36,16 @@ from agentflow.core.control.commands import CALLS, SubmitRun, TaskOptions
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
-from agentflow.execution.module_variables.offering import Offered
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.locations import Launch
 from agentflow.execution.snapshots.contents import CallContents
 from agentflow.execution.snapshots.snapshot import PickledFunction
-from agentflow.execution.snapshots.thread_copies import ThreadCopies
 from agentflow.ids import AttemptId
 from agentflow.serialization.constants import NO_CONSTANTS, Constants
+
+if TYPE_CHECKING:
+    from agentflow.execution.module_variables.offering import Offered
+    from agentflow.execution.snapshots.thread_copies import ThreadCopies
 
 PROCESS_BATCH_GROWTH: Final = 64
 LONGEST_BATCH_SECS: Final = 1.0
@@ -193,6 +195,8 @@ class FunctionPlacement:
 
     def set_snapshot(self, capture: Capture, *, is_as_submitted: bool) -> None:
         """Make the calls use a new snapshot."""
+        from agentflow.execution.snapshots.thread_copies import ThreadCopies
+
         contents = capture.contents
         snapshot = capture.snapshot
         snapshot_bytes = snapshot.size_bytes if snapshot else 0

@@ -17,7 +17,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -36,7 +36,6 @@ from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
 from agentflow.core.task_ids import ParsedId, expander_id
 from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
-from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
@@ -62,6 +61,9 @@ from agentflow.locks.checks import checked_locks
 from agentflow.objects.copying import CopyHints
 from agentflow.objects.shared_memory import MANY_READERS
 from agentflow.serialization.sent_classes import Classes, classes_in_use
+
+if TYPE_CHECKING:
+    from agentflow.execution.placement.function_placement import FunctionPlacement, Placements
 
 NAME_CHARS = 100
 """The length to which the name of a function is shortened."""

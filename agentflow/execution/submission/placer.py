@@ -21,8 +21,9 @@ from __future__ import annotations
 
 import functools
 import sys
+import threading
 from collections.abc import Callable, Collection, Sequence
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from agentflow.core.control.commands import Grown, SubmitRun, TaskOptions
 from agentflow.core.scheduling import Call
@@ -30,7 +31,6 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig, Unpicklable
 from agentflow.errors.suspect_results import warn_of_results
-from agentflow.execution.module_variables.offering import ModuleOffers
 from agentflow.execution.placement.choice import Choice, Job
 from agentflow.execution.placement.function_placement import (
     Capture,
@@ -46,17 +46,20 @@ from agentflow.execution.reach.wrappers import unwrapped
 from agentflow.execution.snapshots.blobs import Blobs
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.snapshots.contents import CallContents
-from agentflow.execution.snapshots.sharing import ClassAndModuleState, namespaces_in
 from agentflow.execution.snapshots.snapshot import PickledFunction
 from agentflow.execution.submission.compile import CallTable, options_at
 from agentflow.execution.task_context.copied_variables import is_sent_by_value
 from agentflow.execution.task_context.initializer import Initializer
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.executors.choose import stays_in_process, stays_on_machine
+from agentflow.executors.own_modules import OwnModules
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.objects.temporary_values import TemporaryValue
 from agentflow.serialization.packing import CREATE_IN_TASK, find_culprit
 from agentflow.serialization.pickling import forget_kept_caches, is_picklable
+
+if TYPE_CHECKING:
+    from agentflow.execution.module_variables.offering import ModuleOffers
 
 
 class Placer:
@@ -75,7 +78,10 @@ class Placer:
     ) -> None:
         self._executors_for = executors_for
         self._blobs = Blobs(new_path)
-        self._module_offers = ModuleOffers(self._blobs)
+        self._own_modules = OwnModules()
+        self._module_offers: ModuleOffers | None = None
+        """It is made for the first program that imports modules of its own."""
+        self._making_offers = threading.Lock()
         self._cores = core_count()
         self._latest_files: list[TemporaryValue] = []
         """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
@@ -125,7 +131,8 @@ class Placer:
     def close(self) -> None:
         """Free the values of module variables, and the caches of the threads' copies of memoized functions."""
         forget_kept_caches()
-        self._module_offers.close()
+        if self._module_offers is not None:
+            self._module_offers.close()
 
     def _new_placement(
         self,
@@ -205,6 +212,12 @@ class Placer:
         }
         if capture.snapshot and capture.snapshot.files:
             self._latest_files = capture.snapshot.files
+        if not self._own_modules.files():
+            return capture
+        from agentflow.execution.module_variables.offering import ModuleOffers
+
+        with self._making_offers:
+            self._module_offers = self._module_offers or ModuleOffers(self._blobs)
         initializer = table.settings.initializer
         offered = self._module_offers.take(
             search,
@@ -229,6 +242,8 @@ class Placer:
         if takes_results:
             contents.passed |= earlier_classes
         if is_auto:
+            from agentflow.execution.snapshots.sharing import namespaces_in
+
             # Each thread gets its own copy of a class that only holds settings, unless that class is an argument.
             settings_classes = namespaces_in(search.reached(contents.objects))
             contents.namespaces = {cls for cls in settings_classes if id(cls) not in contents.passed}
@@ -273,6 +288,8 @@ class Placer:
         The third case applies only if the coroutines also use a class with data, or anything of which a thread cannot have
         its own copy.
         """
+        from agentflow.execution.snapshots.sharing import ClassAndModuleState
+
         code = list(capture.contents.code.values())
         state = ClassAndModuleState(search, code)
         class_data = state.describe_class_data()

@@ -29,7 +29,6 @@ from agentflow.execution.global_state.calls import call_here
 from agentflow.execution.global_state.python_generator import is_native
 from agentflow.execution.reach.search import links_to_data
 from agentflow.execution.reach.wrappers import ChunkWrapper, shared_part
-from agentflow.execution.task_context.new_generators import watch_new_generators
 from agentflow.ids import TaskId
 from agentflow.introspection.global_generators import SavedGenerators
 from agentflow.introspection.reach import Links, reach
@@ -93,6 +92,8 @@ class TaskSeeds:
 
     def call(self, call: functools.partial[Any], order: Order) -> Any:
         """Make an order's call. If it returns a coroutine, its streams last until that ends."""
+        from agentflow.execution.task_context.new_generators import watch_new_generators
+
         if (seed := self.find(order.call)) is None:
             return call()
         if seed.place is None:

@@ -31,7 +31,6 @@ from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.joint_calls import JointCall
 from agentflow.execution.submission.lazy_arguments import copy_call
-from agentflow.execution.submission.table_futures import checked_futures, with_values
 from agentflow.execution.task_context.call_streams import DrawShare, with_streams
 from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
@@ -235,6 +234,8 @@ class ArgumentBinder:
 
 def _with_futures_checked(table: CallTable, order: Order, call: Call, *, has_values: bool) -> Call:
     """Check the futures of Dask or Ray that the user has passed, and with `has_values` replace them by their values."""
+    from agentflow.execution.submission.table_futures import checked_futures, with_values
+
     return with_values(call) if checked_futures(table, order.call) and has_values else call
 
 

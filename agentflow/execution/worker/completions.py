@@ -14,7 +14,7 @@ import functools
 from collections.abc import Callable, Sequence
 from itertools import compress
 from operator import sub
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -42,10 +42,8 @@ from agentflow.errors import (
     Unpicklable,
 )
 from agentflow.errors.text_secrets import shorten
-from agentflow.execution.placement.function_placement import Placements
 from agentflow.execution.submission.compile import CallTable, compile_growth, is_worth_retrying
 from agentflow.execution.submission.joint_calls import is_of_whole_call
-from agentflow.execution.submission.table_futures import mark_futures
 from agentflow.execution.worker.cached_results import CachedResult
 from agentflow.execution.worker.caching import Findings, Observed, PendingWrites
 from agentflow.execution.worker.call_arguments import InputsLost
@@ -66,6 +64,9 @@ from agentflow.objects.small_pickles import ResultPickler, values_of
 from agentflow.objects.temporary_values import TemporaryValue, plain_value
 from agentflow.serialization.sent_classes import reading_inputs
 from agentflow.task_output.task_warnings import CHANGED_COPY
+
+if TYPE_CHECKING:
+    from agentflow.execution.placement.function_placement import Placements
 
 CALL = TaskKind.CALL
 EXPAND = TaskKind.EXPAND
@@ -405,6 +406,8 @@ class Completer:
         table.code = parent.code
         table.is_copy = parent.is_copy
         if parent.with_futures is not None:
+            from agentflow.execution.submission.table_futures import mark_futures
+
             mark_futures(table)
         if parent.uses_cache:
             self._tables.cache.extend(order, parent, flow, table)

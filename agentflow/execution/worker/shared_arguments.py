@@ -15,7 +15,6 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.errors import AgentflowError
 from agentflow.execution.submission.compile import CallTable
-from agentflow.execution.submission.dask_tasks import DaskCall
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.objects.copying import NEVER_COPIED
 from agentflow.objects.shared_memory import MANY_READERS
@@ -32,6 +31,8 @@ class SharedArguments:
 
     def is_shared(self, order: Order) -> bool:
         """Return whether the bulk of what an order receives also goes to other tasks."""
+        from agentflow.execution.submission.dask_tasks import DaskCall
+
         try:
             table = self._tables.get(order)
         except AgentflowError:  # the run was released meanwhile
