@@ -64,23 +64,22 @@ class BatchStart(NamedTuple):
     at: float
 
 
+def start_of(objects: ObjectStore, orders: Sequence[Order], table: CallTable) -> BatchStart:
+    """Return what late results need. Call this before the calls of a run with a cache."""
+    makers = {maker for order in packed(orders) for _, maker in order.inputs}
+    found = {maker: receipt_of(objects, maker) for maker in makers if maker >= 0}
+    receipts = {maker: receipt for maker, receipt in found.items() if receipt}
+    return BatchStart(table, receipts, time.time())
+
+
 class PendingEntries:
     """Collects the entries of one batch.
 
     The batch's thread adds to it, and the thread that cuts the batch short also publishes. `_lock` guards the entries and
     the completed tasks; the other fields change in single operations.
-
-    Attributes
-    ----------
-    ended : float or None
-        A time on the monotonic clock at which all calls that are being recorded had ended, if one is known.
-    start : BatchStart or None
-        Set while late results are stored.
     """
 
     def __init__(self, objects: ObjectStore) -> None:
-        self.ended: float | None = None
-        self.start: BatchStart | None = None
         self._objects = objects
         self._lock = threading.Lock()
         self._keys: RunKeys | None = None
@@ -88,17 +87,6 @@ class PendingEntries:
         self._late: dict[bytes, Staged] = {}
         self._completed: list[TaskId] = []
         self._warnings: dict[AttemptId, tuple[TaskWarning, ...]] = {}
-
-    def note_start(self, orders: Sequence[Order], table: CallTable) -> None:
-        """Keep what late results need. Call this before the calls of a run with a cache."""
-        makers = {maker for order in packed(orders) for _, maker in order.inputs}
-        found = {maker: receipt_of(self._objects, maker) for maker in makers if maker >= 0}
-        receipts = {maker: receipt for maker, receipt in found.items() if receipt}
-        self.start = BatchStart(table, receipts, time.time())
-
-    def note_ended(self) -> None:
-        """Note that calls have ended, so that one check of their code serves them all."""
-        self.ended = time.monotonic()
 
     def add(self, keys: RunKeys, staged: Mapping[bytes, Staged], completed: Iterable[TaskId]) -> None:
         """Add the outcomes of attempts: their entries by key, and the tasks that need no further attempt."""

@@ -112,9 +112,13 @@ class Serving:
         The attempts. A single task is a batch of one.
     table : CallTable
         The calls of their run, which has a cache.
+    ended : float, optional
+        As in `PendingWrites`; by default the present time.
     """
 
-    def __init__(self, objects: ObjectStore, orders: Sequence[Order], table: CallTable) -> None:
+    def __init__(
+        self, objects: ObjectStore, orders: Sequence[Order], table: CallTable, ended: float | None = None
+    ) -> None:
         assert table.cache is not None, "the caller has checked"
         self._objects = objects
         self._orders = orders
@@ -127,7 +131,7 @@ class Serving:
         self._calls: list[CallKey] = [self._keys.calls.get(task, NO_KEY) for task in self._tasks]
         self._surveyor: Surveyor | None = None
         self._workflow = sendable(table.cache.workflow)
-        self._ended = time.monotonic()
+        self._ended = ended or time.monotonic()
         self._receipts: dict[AttemptId, Receipt] = {}
         self._codes: dict[int, _CheckedCode] = {}
         self._lost_writes: set[int] = set()
@@ -243,7 +247,7 @@ class Serving:
         Their calls took `secs` each, and had these findings. Each step is done for all of them before the next, which is
         faster than the other way round because its code stays in the processor's cache.
         """
-        keys, self._ended = self._keys, pending.ended or self._ended
+        keys = self._keys
         secs = list(secs)
         examined = list(map(self._examine, range(len(values)), values, secs, findings))
         self._surveyor = None  # a result to which it still referred would be copied for the store
@@ -315,7 +319,6 @@ class Serving:
         It leaves no receipt, which nobody would delete, and no warning, which nobody would receive.
         """
         self._receipts = dict(start.receipts)
-        self._ended = pending.ended or self._ended
         examined = self._examine(0, value, secs, findings)
         if isinstance(examined, _Storable):
             self._stage(0, examined, value, created=start.at)  # so that it is older than that of any retry

@@ -16,7 +16,7 @@ from agentflow.errors import AgentflowError, Unpicklable
 from agentflow.execution.cache.checks import BatchChecks, checks_of, hints_at
 from agentflow.execution.cache.far_writes import FarFolder
 from agentflow.execution.cache.observing.observation import PATCHES, Findings
-from agentflow.execution.cache.pending import PendingEntries
+from agentflow.execution.cache.pending import PendingEntries, start_of
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
 from agentflow.execution.cache.serving import Serving
 from agentflow.execution.cache.values import CachedValue
@@ -78,7 +78,7 @@ class CacheOfWorker(WorkerCache):
         return PATCHES.held() if checks_of([order], table) else contextlib.nullcontext()
 
     def note_start(self, orders: Sequence[Order], table: CallTable, pending: PendingWrites) -> None:
-        self._entries(pending).note_start(orders, table)
+        pending.start = start_of(self._objects, orders, table)
 
     def _entries(self, pending: PendingWrites) -> PendingEntries:
         # `setdefault` is atomic, and two threads may complete attempts of one batch.
@@ -130,7 +130,7 @@ class CacheOfWorker(WorkerCache):
         findings: Iterable[Findings | None],
         pending: PendingWrites,
     ) -> Callable[[], None]:
-        serving = Serving(self._objects, orders, table)
+        serving = Serving(self._objects, orders, table, pending.ended)
         entries = self._entries(pending)
         serving.record_all(values, secs, findings, entries)
         return functools.partial(serving.withdraw, entries)
@@ -138,12 +138,12 @@ class CacheOfWorker(WorkerCache):
     def record_late(
         self, order: Order, value: Any, secs: float, findings: Findings | None, pending: PendingWrites
     ) -> None:
-        entries = self._entries(pending)
-        start = entries.start  # read once, because closing the worker clears it
+        start = pending.start  # read once, because closing the worker clears it
         # A program that cancels a call may also create a file that tells it to stop, and remove that before the next run.
         if start is None or (findings is not None and describe_change(findings.facts)):
             return
-        Serving(self._objects, [order], start.table).record_late(value, secs, findings, start, entries)
+        serving = Serving(self._objects, [order], start.table, pending.ended)
+        serving.record_late(value, secs, findings, start, self._entries(pending))
 
     def note_lost_write(self, order: Order, table: CallTable) -> None:
         Serving(self._objects, rows_in([order]), table).note_lost_write(0)

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import importlib
+import time
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
@@ -149,26 +150,24 @@ class FarFolder(Protocol):
 class PendingWrites:
     """Holds the entries of one batch for the cache. It stays empty in a run without one.
 
-    The batch's thread adds to it, and the thread that cuts the batch short also publishes.
+    The batch's thread adds to it, and the thread that cuts the batch short also publishes. Its fields change in single
+    operations.
     """
 
     entries: Any = None
     """The `cache.pending.PendingEntries`, which the cache sets when it first needs them."""
-
-    @property
-    def takes_late_results(self) -> bool:
-        """Whether the results of the batch are cached even after it was abandoned."""
-        return self.entries is not None and self.entries.start is not None
+    start: Any = None
+    """The `cache.pending.BatchStart`, while the results of the batch are cached even after it was abandoned."""
+    ended: float | None = None
+    """A time on the monotonic clock at which all calls that are being recorded had ended, if one is known."""
 
     def refuse_late_results(self) -> None:
         """Store nothing more of an abandoned batch."""
-        if self.entries is not None:
-            self.entries.start = None
+        self.start = None
 
     def note_ended(self) -> None:
         """Note that calls have ended, so that one check of their code serves them all."""
-        if self.entries is not None:
-            self.entries.note_ended()
+        self.ended = time.monotonic()
 
     def publish(self) -> dict[AttemptId, tuple[TaskWarning, ...]]:
         """Write the entries. Return the warnings by attempt, for the caller to remove as it reports them."""

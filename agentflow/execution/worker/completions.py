@@ -333,7 +333,7 @@ class Completer:
                 if withdraw is not None:
                     withdraw()  # the task fails, so its result must not be cached
                 raise
-        elif pending is not None and pending.takes_late_results and order.kind in CALLS:
+        elif pending is not None and pending.start is not None and order.kind in CALLS:
             self._record_late(order, value, outcome, findings, pending)
         return Completion(
             order.attempt,
