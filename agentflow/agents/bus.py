@@ -21,7 +21,7 @@ from agentflow.core.agents.messages import SCALAR, Reset, plain
 from agentflow.core.machine import Unreachable
 from agentflow.core.record import Record
 from agentflow.errors import InvalidConfig
-from agentflow.execution.global_state.listener import note_handle_use
+from agentflow.execution.global_state.calls import note_handle_use
 from agentflow.ids import NodeId
 from agentflow.runtime.host import Host
 from agentflow.runtime.trace import Trace

@@ -13,7 +13,7 @@ from agentflow.agents.bus import Bus
 from agentflow.core.agents.directory import Directory
 from agentflow.core.agents.machine import AgentConfig, AgentMachine
 from agentflow.errors import Closed, NoResponders, NoSuchNode, PeerDown
-from agentflow.execution.global_state.listener import note_handle_use
+from agentflow.execution.global_state.calls import note_handle_use
 from agentflow.ids import NodeId
 
 _T = TypeVar("_T")

@@ -16,7 +16,7 @@ from agentflow.backends.realtime_backend import RealtimeBackend
 from agentflow.cluster.commands import Commands
 from agentflow.core.control.commands import KeyCas, KeyGet, KeySet
 from agentflow.errors import InvalidConfig
-from agentflow.execution.global_state.listener import note_handle_use
+from agentflow.execution.global_state.calls import note_handle_use
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 
 if TYPE_CHECKING:

@@ -5,14 +5,32 @@ from __future__ import annotations
 import dis
 import functools
 import itertools
+import random
 import types
+from collections.abc import Container, Iterable
 from typing import Any
 
 from agentflow.introspection.bytecode import Span, span_of
+from agentflow.introspection.global_generators import global_generator
+
+
+def only_pauses(functions: Iterable[types.FunctionType], variables: Container[str] = ()) -> bool:
+    """Return whether some functions draw from `random` or through other `variables`, and do so only for the length of a pause.
+
+    Examples
+    --------
+    >>> polite, noisy = lambda: time.sleep(random.uniform(1, 2)), lambda: time.sleep(1) or random.random()
+    >>> only_pauses([polite]), only_pauses([polite, noisy])
+    (True, False)
+    """
+    uses = [(fn, *use) for fn in functions for use in _variable_uses(fn.__code__)]
+    helpers = {name for _, name, _ in uses} - {name for _, name, is_pause in uses if not is_pause}
+    draws = [(fn, is_pause) for fn, name, is_pause in uses if name in variables or _is_random(name, fn)]
+    return {is_pause or fn.__name__ in helpers for fn, is_pause in draws} == {True}
 
 
 @functools.lru_cache(1024)
-def variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
+def _variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
     """Return each variable that some code loads, and whether that is for a pause."""
     pauses = pause_offsets(code)
     return frozenset(
@@ -20,7 +38,22 @@ def variable_uses(code: types.CodeType) -> frozenset[tuple[str, bool]]:
         for each, _ in _located(code)
         if _is_variable(each) and each.opname not in ("LOAD_ATTR", "LOAD_METHOD")
         for name in _names(each)
-    ).union(*(variable_uses(each) for each in code.co_consts if type(each) is types.CodeType))
+    ).union(*(_variable_uses(each) for each in code.co_consts if type(each) is types.CodeType))
+
+
+def _is_random(name: str, fn: types.FunctionType) -> bool:
+    """Return whether a variable of a function may be the module `random` or one of its functions."""
+    if name in fn.__globals__:
+        value = fn.__globals__[name]
+        is_method = type(value) in (types.MethodType, types.BuiltinMethodType, type(random.random))
+        return value is random or (
+            is_method and type(value.__self__) in (random.Random, type(global_generator(random.__name__)))
+        )
+    # What a function imports itself is among its constants.
+    is_imported = any(type(constant) is tuple and name in constant for constant in fn.__code__.co_consts)
+    return name == random.__name__ or (
+        name in random.__all__ and (is_imported or name in fn.__code__.co_freevars)
+    )
 
 
 def only_pauses_or_logs(code: types.CodeType, name: str) -> bool:

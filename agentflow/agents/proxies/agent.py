@@ -19,7 +19,7 @@ from agentflow.agents.proxies.server import owned_here
 from agentflow.agents.stream import END, Stream
 from agentflow.core.agents.messages import AgentMessage, plain
 from agentflow.errors import Refused
-from agentflow.execution.global_state.listener import note_handle_use
+from agentflow.execution.global_state.calls import note_handle_use
 
 _WITH_CONTENT: Final = frozenset({"publish", "request", "request_all", "stream"})
 """The methods whose second parameter is `content`."""

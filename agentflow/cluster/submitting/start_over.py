@@ -43,8 +43,7 @@ from agentflow.execution.cache.plan import Plan
 from agentflow.execution.cache.program_position import ProgramPosition
 from agentflow.execution.cache.unstored import SLOW_CALL_SECS, SLOW_MAP_SECS
 from agentflow.execution.cache.versions import Note, note, read_note
-from agentflow.execution.fingerprints.digests import digest_of
-from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget
+from agentflow.execution.fingerprints.value_hash import ArgumentHash, Budget, digest_of
 from agentflow.execution.reach.search import functions_in
 from agentflow.execution.reach.wrappers import Wrapper, function_in, unwrapped
 from agentflow.execution.submission.batches import InBatches

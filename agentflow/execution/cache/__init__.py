@@ -23,7 +23,7 @@ An entry may vanish at any time. Its value then counts as lost, and is recompute
 `ambient` keeps out the results of a process whose environment or modules are not those that the key describes.
 `set_up` and `set_up_state` let in those of calls that load a model on first use, unless `module_variables.loader_arguments` or
 `program_position` finds that something else may have chosen it.
-`writes` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
+`survey.CodeWatch` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
 `lost_writes` keeps those of a call that changed a copy from calls on threads.
 `reasons` says which reasons for that need a warning.
 `outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that

@@ -16,7 +16,7 @@ from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.keys import KeyChecksums
 from agentflow.execution.cache.versions import Note, note, read_note
 from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of
-from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import digest_of
 
 
 # Stored in the cache as an array: the order of its fields must stay.

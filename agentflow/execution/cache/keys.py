@@ -39,9 +39,9 @@ from agentflow.execution.cache.unstored import NoneTally
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.cache.versions import Versions
 from agentflow.execution.fingerprints.calls import Fingerprint, Fingerprinter, Thorough, code_digest
-from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.package_versions import former_versions, noting_versions
 from agentflow.execution.fingerprints.part_names import package_part
+from agentflow.execution.fingerprints.value_hash import digest_of
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.execution.task_context.task_seeds import seeds_of

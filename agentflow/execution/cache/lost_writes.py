@@ -14,7 +14,7 @@ import msgspec
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import KeyChecksums, RunKeys
 from agentflow.execution.cache.versions import Note, note, read_note
-from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import digest_of
 
 LOST_WRITE: Final = "its stored result is from a call whose write to a copied variable was lost"
 

@@ -51,7 +51,7 @@ from agentflow.execution.cache.versions import Note
 from agentflow.execution.file_facts.facts import ABSENT, Aspect, Fact
 from agentflow.execution.file_facts.paths import is_within
 from agentflow.execution.fingerprints.cache_key import ignored_by_task
-from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import digest_of
 from agentflow.execution.module_variables.digests import ENVIRONMENT
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.reach.wrappers import unwrapped

@@ -17,11 +17,7 @@ import msgspec
 from agentflow.execution.cache.observing.memo_files import files_of_memo, forget_outdated
 from agentflow.execution.fingerprints.code_hash import Replaced
 from agentflow.execution.global_state.callers import KNOWN_LOADERS, Definition, definition_of, name_of_code
-from agentflow.execution.reach.finding import (
-    ModuleVariable,
-    Written,
-    is_blank,
-)
+from agentflow.execution.reach.finding import ModuleVariable, Written, is_blank
 
 MEMO_FILES: Final = 256
 """The files that a function reads to fill a memo count for all later calls. Beyond this many, those are not stored."""

@@ -15,6 +15,7 @@ import threading
 import time
 import types
 import zlib
+from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -29,10 +30,8 @@ from agentflow.execution.cache.observing.computing import only_computes
 from agentflow.execution.cache.observing.hints import Hints, hints_of
 from agentflow.execution.cache.observing.memos import Inputs, Memo, memo_of
 from agentflow.execution.cache.set_up import SetUp, earlier_set_up
-from agentflow.execution.cache.writes import WrittenVariable
 from agentflow.execution.fingerprints.bindings import Bindings
 from agentflow.execution.fingerprints.code_hash import CodeHash, Replaced
-from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.files import File, path_now
 from agentflow.execution.fingerprints.package_versions import former_versions
 from agentflow.execution.fingerprints.part_names import (
@@ -43,7 +42,7 @@ from agentflow.execution.fingerprints.part_names import (
     settings_part,
     variable_in,
 )
-from agentflow.execution.fingerprints.value_hash import Budget, NumberTemplate
+from agentflow.execution.fingerprints.value_hash import Budget, NumberTemplate, digest_of
 from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.digests import ENVIRONMENT, EVERYTHING, digest_anywhere, replacing
 from agentflow.execution.reach.finding import ModuleVariable
@@ -352,6 +351,32 @@ def changed_parts(old: dict[str, int], new: dict[str, int]) -> list[str]:
     """
     changed = [name for name in new if name in old and old[name] != new[name]]
     return changed or [name for name in new if name not in old]
+
+
+class WrittenVariable:
+    """A variable that some code writes and never reads, such as a list of results, at the submission of a call.
+
+    Its contents are not in the key. A call that changes it has an effect that a cached result would skip.
+
+    Parameters
+    ----------
+    read : callable
+        Returns its current value.
+    method : str
+        The method by which the code writes, or "" for an assignment to it or to an item.
+    """
+
+    def __init__(self, read: Callable[[], Any], method: str) -> None:
+        self._read = read
+        self._before = value = read()
+        grows = method and (type(value) is list or (type(value) is deque and value.maxlen is None))
+        # Writing an item that is already there leaves no trace, so other containers must stay empty.
+        self._length = len(value) if grows else 0
+
+    def may_have_changed(self) -> bool:
+        """Return False if no task can have written it since."""
+        value = self._read()
+        return value is not self._before or (type(value) is not int and len(value) != self._length)
 
 
 class CodeWatch:

@@ -18,13 +18,8 @@ from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.cache.keys import JOINT, CallDigests, CallKey, combine_digests, number_inputs
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.fingerprints.calls import Fingerprint, Fingerprinter
-from agentflow.execution.fingerprints.digests import digest_of
-from agentflow.execution.submission.marks import (
-    NO_MARK,
-    CodeMarks,
-    is_readable,
-    marks_of,
-)
+from agentflow.execution.fingerprints.value_hash import digest_of
+from agentflow.execution.submission.marks import NO_MARK, CodeMarks, is_readable, marks_of
 from agentflow.ids import TaskId
 
 

@@ -34,9 +34,8 @@ from agentflow.execution.cache.survey import Reach, Survey, parts_of
 from agentflow.execution.fingerprints.cache_key import version_declared
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.fingerprints.code_origin import installed_name
-from agentflow.execution.fingerprints.digests import digest_of
 from agentflow.execution.fingerprints.part_names import code_part, is_package_part
-from agentflow.execution.fingerprints.value_hash import Budget, is_code
+from agentflow.execution.fingerprints.value_hash import Budget, digest_of, is_code
 from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.reach.wrappers import Wrapper, unwrapped
 from agentflow.executors.own_modules import module_attribute

@@ -9,5 +9,5 @@
   `autoreload` gives a function that IPython has patched the key of a new import.
 - `loader_inputs` tells `once_per_process` when to load again, and `copy_hash` whether calls have changed a copy.
 - `cache_key` lets the user leave something out, and `files` declare a file.
-- `digests` combines digests, and `part_names` names what a message can blame for a change.
+- `part_names` names what a message can blame for a change.
 """

@@ -28,11 +28,7 @@ from agentflow.execution.fingerprints.argument_strings import (
     origins_of,
     strings_in,
 )
-from agentflow.execution.fingerprints.cache_key import (
-    ignored_by_task,
-    positional_names,
-    without_ignored,
-)
+from agentflow.execution.fingerprints.cache_key import ignored_by_task, positional_names, without_ignored
 from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.fingerprints.code_origin import installed_name
 from agentflow.execution.fingerprints.files import File

@@ -29,12 +29,7 @@ from agentflow.execution.fingerprints.code_origin import installed_name, is_inst
 from agentflow.execution.fingerprints.configuration import cookies_given, part_used
 from agentflow.execution.fingerprints.package_versions import version_of
 from agentflow.execution.fingerprints.part_names import environment_variable
-from agentflow.execution.fingerprints.query_variables import (
-    QUERY_VARIABLE,
-    WORD,
-    QueryScope,
-    variables_named,
-)
+from agentflow.execution.fingerprints.query_variables import QUERY_VARIABLE, WORD, QueryScope, variables_named
 from agentflow.execution.fingerprints.value_hash import Budget, ValueHash
 from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.reach.local_code import is_local

@@ -21,6 +21,8 @@ import types
 from collections.abc import Collection
 from typing import Any, Final
 
+import msgspec
+
 from agentflow._util.text import a_kind
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.core.values.value_copies import library_of
@@ -307,6 +309,11 @@ class ValueHash:
                 logins = login_cookies(value) if isinstance(self, ArgumentHash) else ()
                 parts, self.has_filtered_client = (*filtered, *logins), True
             self.add(parts)
+
+
+def digest_of(*parts: Any) -> bytes:
+    """Return the digest of some bytes, numbers, strings and sequences of these, as for the key of an entry."""
+    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
 
 
 def flat_digest(value: Any) -> bytes:

@@ -14,5 +14,4 @@ Draws are routed from the first seed of a call until the patches are removed. Be
 - `hooks` installs them. A process that runs one call at a time needs none.
 - `streams` makes the copy of a generator draw other numbers, and `chart_settings` captures Matplotlib's settings.
 - `callers` tells from the stack on whose behalf a hook runs, and `entropy` whether a draw there may affect a result.
-  `listener` is the cache's observation of the current call.
 """

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import digest_of
 from agentflow.execution.module_variables.comparing import (
     COMPARED_BYTES,
     SMALL_BYTES,

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from agentflow.errors import InvalidConfig
 from agentflow.execution.fingerprints.code_origin import unloaded_edit
 from agentflow.execution.fingerprints.copy_hash import digest_of_copy
-from agentflow.execution.fingerprints.digests import digest_of
+from agentflow.execution.fingerprints.value_hash import digest_of
 from agentflow.execution.module_variables.import_values import UNKNOWN, value_in_file, varying_in
 from agentflow.execution.module_variables.program_writes import ProgramWrites, is_written_in_modules
 from agentflow.execution.reach.finding import (

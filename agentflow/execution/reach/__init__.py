@@ -4,5 +4,5 @@
 - `search` finds the code and its uses of variables, once for a submission. From that, `finding` lists the variables of
   imported modules, and `definitions` tells which functions have been edited.
 - `plain_data` takes a settings object apart, and `remembered` reads the values of a memoized helper.
-- `pauses` recognizes the random draws that only set a delay. `function_warnings` makes a warning at a definition.
+- `function_warnings` makes a warning at a definition.
 """

@@ -15,8 +15,8 @@ from typing import Any, Final
 
 from agentflow.errors.user_code import is_users
 from agentflow.execution.global_state.numpy_generator import NUMPY
-from agentflow.execution.reach.pauses import only_pauses
 from agentflow.execution.reach.search import Reached
+from agentflow.introspection.call_sites import only_pauses
 from agentflow.introspection.cells import cell_sources
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.global_generators import given_seed, module_of_generator

@@ -28,8 +28,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig, NotYet
 from agentflow.execution.fingerprints.calls import CODE_BYTES
 from agentflow.execution.fingerprints.loader_inputs import LoaderInputs
-from agentflow.execution.global_state.calls import RunningCall, call_here
-from agentflow.execution.global_state.listener import listener
+from agentflow.execution.global_state.calls import RunningCall, call_here, listener
 from agentflow.execution.reach.plain_data import PlainParts
 from agentflow.execution.reach.remembered import MAX_VALUES, Remembered, settings_in
 from agentflow.executors.leaks import detector

@@ -20,7 +20,7 @@ from agentflow.errors.user_code import module_of
 from agentflow.execution.cache.observing.file_log import FileLog
 from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of, state_of_variable
 from agentflow.execution.global_state.callers import Caller, caller
-from agentflow.execution.global_state.listener import listener
+from agentflow.execution.global_state.calls import listener
 from agentflow.execution.reach.local_code import is_local
 from agentflow.executors.variables import OF_A_SESSION
 

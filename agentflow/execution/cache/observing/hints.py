@@ -24,8 +24,8 @@ from agentflow.execution.fingerprints.cache_key import ignored_by
 from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.global_state.callers import memo_name
 from agentflow.execution.reach.local_code import is_local
-from agentflow.execution.reach.pauses import only_pauses
 from agentflow.introspection.bytecode import nested_code
+from agentflow.introspection.call_sites import only_pauses
 from agentflow.introspection.clock import ClockUse, clock_in, parses_dates
 from agentflow.introspection.code_reading import reading_of
 

@@ -15,8 +15,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from agentflow.execution.fingerprints.calls import CODE_BYTES
 from agentflow.execution.fingerprints.code_hash import CodeHash
-from agentflow.execution.fingerprints.digests import digest_of
-from agentflow.execution.fingerprints.value_hash import Budget
+from agentflow.execution.fingerprints.value_hash import Budget, digest_of
 from agentflow.execution.module_variables.program_writes import ProgramWrites
 from agentflow.execution.reach.finding import CONSTRUCTORS, called_among
 from agentflow.execution.reach.plain_data import PlainParts, plain_without

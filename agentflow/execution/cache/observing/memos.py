@@ -26,12 +26,7 @@ from agentflow.execution.file_facts.facts import subject_of
 from agentflow.execution.fingerprints.part_names import code_part, settings_part
 from agentflow.execution.global_state.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
 from agentflow.execution.reach.local_code import is_local
-from agentflow.execution.reach.remembered import (
-    Remembered,
-    has_plain_keys,
-    memos_named,
-    remembered_by,
-)
+from agentflow.execution.reach.remembered import Remembered, has_plain_keys, memos_named, remembered_by
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED

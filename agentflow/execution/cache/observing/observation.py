@@ -32,7 +32,7 @@ from agentflow.execution.file_facts.folder_watch import WATCH, Window
 from agentflow.execution.file_facts.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.fingerprints.cache_key import ignored_by_task, positional_names
 from agentflow.execution.fingerprints.files import File
-from agentflow.execution.global_state.listener import listener
+from agentflow.execution.global_state.calls import listener
 from agentflow.execution.global_state.numpy_generator import NUMPY
 from agentflow.execution.reach.wrappers import function_in
 from agentflow.execution.submission.joint_calls import items_and_constants

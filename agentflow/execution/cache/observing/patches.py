@@ -27,7 +27,7 @@ from agentflow._util.diverting import (
 )
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import is_installed, module_of
-from agentflow.execution.global_state.listener import listener
+from agentflow.execution.global_state.calls import listener
 from agentflow.execution.global_state.threads import follow_threads
 from agentflow.serialization.pickling import REDUCERS_BY_TYPE
 

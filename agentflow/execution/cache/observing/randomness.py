@@ -14,12 +14,9 @@ from typing import Any, Final
 from agentflow._util.patching import Patches
 from agentflow.execution.cache.observing.torch_draws import TorchDraws
 from agentflow.execution.global_state.callers import Caller, caller
-from agentflow.execution.global_state.calls import LOCK
-from agentflow.execution.global_state.entropy import (
-    may_affect_result,
-)
+from agentflow.execution.global_state.calls import LOCK, listener
+from agentflow.execution.global_state.entropy import may_affect_result
 from agentflow.execution.global_state.hooks import PYTHON, STATES
-from agentflow.execution.global_state.listener import listener
 from agentflow.execution.global_state.numpy_generator import NUMPY, Router, follow_numpy
 from agentflow.execution.global_state.numpy_lock import DrawLock, watch_draws
 
