@@ -47,7 +47,7 @@ from agentflow.execution.fingerprints.value_parts import Incomparable
 from agentflow.execution.module_variables.digests import ENVIRONMENT, EVERYTHING, digest_anywhere, replacing
 from agentflow.execution.reach.finding import ModuleVariable
 from agentflow.execution.reach.local_code import is_local
-from agentflow.execution.reach.search import is_users_function
+from agentflow.execution.reach.search import defined_name, is_users_function
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.task_context.once_per_process import OncePerProcess
 from agentflow.introspection.global_names import assigned_outside
@@ -164,7 +164,7 @@ class Survey(CodeHash):
         if fn.__name__ == "<lambda>":  # it counts for the variable that holds it
             super().add_function(fn)
         else:
-            self._add_part(code_part(fn.__code__.co_qualname.rpartition(">.")[2]), super().add_function, fn)
+            self._add_part(code_part(defined_name(fn)), super().add_function, fn)
 
     def add_class(self, cls: type) -> None:  # noqa: D102
         self.classes.append(cls)

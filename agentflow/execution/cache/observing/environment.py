@@ -11,18 +11,20 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from agentflow._util.patching import Patches
 from agentflow.errors.user_code import module_of
-from agentflow.execution.cache.observing.file_log import FileLog
 from agentflow.execution.file_facts.facts import VARIABLE, Fact, holds, state_of, state_of_variable
 from agentflow.execution.global_state.callers import Caller, caller
 from agentflow.execution.global_state.calls import listener
 from agentflow.execution.reach.local_code import is_local
 from agentflow.executors.variables import OF_A_SESSION
+
+if TYPE_CHECKING:
+    from agentflow.execution.cache.observing.observation import Observation
 
 _OF_A_SETTING: Final = re.compile(
     r"PATH|SHELL|(WAYLAND_)?DISPLAY|TERM(_.*)?|.*COLOR.*|TTY.*|PAGER|LANG(UAGE)?|LC_.*|TMP(DIR)?|TEMP"
@@ -54,18 +56,13 @@ class Lookups:
 
     Parameters
     ----------
-    files : callable
-        Returns the log that gets the facts.
     memos : collection of str
         The `memo_name` of each function that the call reaches and that remembers its results.
     ignored : collection of str
         The names that `cache_key` leaves out.
     """
 
-    def __init__(
-        self, files: Callable[[], FileLog], memos: Collection[str], ignored: Collection[str]
-    ) -> None:
-        self._files = files
+    def __init__(self, memos: Collection[str], ignored: Collection[str]) -> None:
         self._memos = memos
         self._ignored = ignored
         self._assigned: set[str] = set()
@@ -80,7 +77,7 @@ class Lookups:
         """Return whether a name comes from iterating over the environment."""
         return self._listed.get(name) is name
 
-    def note_lookup(self, name: str) -> None:
+    def note_lookup(self, observation: Observation, name: str) -> None:
         """Note that a variable is about to be read."""
         if name in self._assigned or name in self._ignored or not _counts(name):
             return
@@ -92,11 +89,11 @@ class Lookups:
         assignment = _assignments.get(name)
         is_set_by_calls = assignment and assignment.after == state and self._would_repeat(assignment, frame)
         other_state = assignment.before if assignment and is_set_by_calls else b""
-        self._files().read_variable(name, state, other_state, stack.memos)
+        observation.files.read_variable(name, state, other_state, stack.memos)
 
-    def note_assignment(self, name: str, value: str) -> None:
+    def note_assignment(self, observation: Observation, name: str, value: str) -> None:
         """Note that a variable is about to be set."""
-        stack, files = caller(), self._files()
+        stack, files = caller(), observation.files
         before, after = state_of(VARIABLE, name), state_of_variable(name, value)
         if (earlier := _assignments.get(name)) and earlier.after == before:
             before = earlier.before
@@ -140,14 +137,15 @@ def observe_environment(patches: Patches) -> None:
     def __getitem__(self: Any, key: Any) -> Any:
         observation = _observed_call()
         if observation and isinstance(key, str | bytes) and not observation.lookups.is_listed(key):
-            observation.notice(lambda _: observation.lookups.note_lookup(os.fsdecode(key)), (), {})
+            observation.notice(observation.lookups.note_lookup, (os.fsdecode(key),), {})
         return get(self, key)
 
     def __setitem__(self: Any, key: Any, value: Any) -> None:
         observation = _observed_call()
         if observation and isinstance(key, str | bytes) and isinstance(value, str | bytes):
-            name, text = os.fsdecode(key), os.fsdecode(value)
-            observation.notice(lambda _: observation.lookups.note_assignment(name, text), (), {})
+            observation.notice(
+                observation.lookups.note_assignment, (os.fsdecode(key), os.fsdecode(value)), {}
+            )
         assign(self, key, value)
 
     for method in (__iter__, __getitem__, __setitem__):

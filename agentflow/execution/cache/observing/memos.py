@@ -27,6 +27,7 @@ from agentflow.execution.fingerprints.part_names import code_part, settings_part
 from agentflow.execution.global_state.callers import KNOWN_MEMOS, Definition, definition_of, name_of_code
 from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.remembered import Remembered, has_plain_keys, memos_named, remembered_by
+from agentflow.execution.reach.search import defined_name
 from agentflow.execution.task_context.once_per_process import Name, OncePerProcess, count_loads, version_here
 from agentflow.introspection.code_reading import reading_of
 from agentflow.introspection.memoized import MEMOIZED
@@ -162,7 +163,7 @@ def memo_of(
         for holder in objects:
             if attributes := _attributes(holder, names):
                 holders[id(holder)] = weakref.ref(holder), survey(attributes)
-    own_names = {code_part(func.__code__.co_qualname.rpartition(">.")[2]) for func in (*own, *methods)}
+    own_names = {code_part(defined_name(func)) for func in (*own, *methods)}
     reads_variables = bool(holders or inputs.variables.keys() - own_names)
     # An argument may be an object that reads files. Those of a `functools.cache` function are examined when it is used.
     reads_files = not inputs.only_computes or (is_loader and takes_arguments)

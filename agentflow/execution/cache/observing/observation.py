@@ -8,7 +8,6 @@ from __future__ import annotations
 import functools
 import os
 import time
-import weakref
 from collections.abc import Mapping, Sequence
 from pathlib import PurePath
 from typing import Any, Final
@@ -178,9 +177,7 @@ class Observation:
     def lookups(self) -> Lookups:
         """The call's uses of the environment. Most calls have none, so this is made on demand."""
         if self._lookups is None:
-            # A cycle would keep the call's facts alive until the next collection.
-            observation = weakref.proxy(self)
-            made = Lookups(lambda: observation.files, self._code.memos, self._code.ignored)
+            made = Lookups(self._code.memos, self._code.ignored)
             self._lookups = vars(self).setdefault("_first_lookups", made)
         return self._lookups
 
