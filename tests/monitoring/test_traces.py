@@ -8,9 +8,7 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import StatusCode
 
 import agentflow as af
-from agentflow.execution.submission.compile import CallTable
 from agentflow.monitoring.traces import node_resource
-from agentflow.serialization.pickling import dumps
 from agentflow.transport.codec import MessageCodec
 
 TRACER = trace.get_tracer("the user's")
@@ -182,11 +180,7 @@ def test_one_trace_covers_the_notebook_and_the_process_of_a_worker(spans, collec
     assert (about["service.name"], about["service.instance.id"]) == ("agentflow", "worker-1")
 
 
-def test_what_nobody_traces_is_stored_and_sent_as_release_0_4_reads_it():
-    table = CallTable([], {}, {}, {}, {})
-    assert len(table.__reduce__()[1]) == 6
-    table.traceparent = "00-1-2-01"
-    assert dumps(table) != dumps(CallTable([], {}, {}, {}, {}))
+def test_a_message_that_nobody_traces_needs_no_fields_for_a_trace():
     codec = MessageCodec()
     with_it = codec.encode(af.AgentMessage("notification", 1, id="a/1"))
     fields = msgspec.msgpack.decode(with_it[2:])

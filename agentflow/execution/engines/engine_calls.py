@@ -250,9 +250,8 @@ class Packer:
         """Return the `EngineJob.calls` of the orders."""
         positions, calls = list(self._sent_calls), list(self._sent_calls.values())
         rows = pack_calls(self._table, positions, calls, is_reused=self.count > 1)
-        settings = self._table.settings._replace(annotations={})
         with pickled_by_name(self.futures):
-            return self._large.finish((rows, context, settings))
+            return self._large.finish((rows, context, self._table.settings))
 
     def code(self) -> bytes | int:
         """Return the user's modules, or their position among the inputs."""

@@ -257,27 +257,10 @@ class CallTable:
             calls = by_columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
-        lookups = [self.cache, self.reused, self.hints]
-        while lookups and lookups[-1] is None:
-            lookups.pop()
-        rest = (self.traceparent, self.settings, *lookups)
+        rest = self.traceparent, self.settings, self.cache, self.reused, self.hints
         if self.code:
             return _read_table_with_code, (self.code, *parts, *rest)
-        settings = self.settings
-        has_levels = settings.log_levels != CallerSettings().log_levels
-        has_settings = settings.values or settings.rc_params or settings.initializer or settings.seeds
-        if (
-            has_settings
-            or settings.shared_draws
-            or has_levels
-            or settings.interpreter
-            or settings.changed_variables
-            or settings.cleared
-            or lookups
-        ):
-            return _read_table, (*parts, *rest)
-        # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
-        return _read_table, (*parts, self.traceparent) if self.traceparent else parts
+        return _read_table, (*parts, *rest)
 
 
 def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
@@ -300,6 +283,7 @@ def _read_table(
     reused: Any = None,
     hints: Any = None,
 ) -> CallTable:
+    """Rebuild a table. Those that earlier releases have stored may lack the arguments with defaults."""
     table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable), is_copy=True)
     table.about, table.traceparent, table.cache, table.reused = about, traceparent, cache, reused
     table.settings, table.classes, table.hints = settings or table.settings, classes_in_use(), hints

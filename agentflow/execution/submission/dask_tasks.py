@@ -81,8 +81,7 @@ class DaskNode(EngineObject):
         self.nbytes = nbytes
 
     def __reduce__(self) -> tuple[Any, ...]:
-        parts = self.node, self.inputs, self.shuffle_host
-        return DaskNode, (*parts, True) if self.writes_netcdf else parts  # earlier releases take three
+        return DaskNode, (self.node, self.inputs, self.shuffle_host, self.writes_netcdf)
 
     def __repr__(self) -> str:
         return f"<Dask task {self.node.key!r}>"

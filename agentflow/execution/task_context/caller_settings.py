@@ -85,7 +85,7 @@ class CallerSettings(NamedTuple):
     log_levels : LogLevels
         Those of the caller, if it submits to workers in other processes. They apply to a whole process, so its worker sets them.
     annotations : dict
-        Those of `dask.annotate`, for an executor that is Dask.
+        Those of `dask.annotate`, for an executor that is Dask. They are not pickled.
     seeds : TaskSeeds or None
         Makes the calls, if any task has `task_seed=`.
     watch : CallWatch or None
@@ -197,12 +197,7 @@ class CallerSettings(NamedTuple):
 
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
-        later: list[Any] = [self.rc_params, self.initializer, self.log_levels, {}, self.seeds]
-        later += [None, self.interpreter, self.changed_variables, self.shared_draws, self.cleared]
-        # Earlier releases do not accept the later fields.
-        while later and (not later[-1] or later[-1] == LogLevels()):
-            later.pop()
-        return CallerSettings, (values, self.process, self.has_bars, *later)
+        return CallerSettings, tuple(self._replace(values=values, annotations={}, watch=None))
 
 
 def _warn(problems: Iterable[str]) -> None:
