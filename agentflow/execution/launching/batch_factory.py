@@ -22,7 +22,6 @@ from agentflow.core.nodes.messages import Order
 from agentflow.execution.launching.shared_slots import SharedSlots
 from agentflow.execution.placement.locations import Location
 from agentflow.execution.processes.process_batch import ProcessBatch, stack_in_process
-from agentflow.execution.processes.shipping import Shipper
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, OUTSIDE_CALL, Stack
 from agentflow.execution.worker.running_batch import RunningBatch, WorkerServices
 from agentflow.execution.worker.single_attempt import SingleAttempt
@@ -54,7 +53,6 @@ class BatchFactory:
         self._services = services
         self._shared = shared
         self._admit = admit
-        self._shipper = Shipper(services.calls.objects)
         self._combiner: ThreadRunner | None = None
         """A thread for the orders that only combine stored values."""
 
@@ -84,7 +82,7 @@ class BatchFactory:
     def in_process(self, work: Work, processes: ProcessRunner) -> RunningBatch:
         """Return the batch for work whose executor is agentflow's own processes."""
         if self._runs_as_batch(work):
-            return ProcessBatch(work, self._services, processes, self._shipper)
+            return ProcessBatch(work, self._services, processes)
 
         def submit(call: BoundCall, ended: Done) -> None:
             if work.submits_to is self._shared:
