@@ -8,8 +8,16 @@ from typing import Any, Final
 from agentflow._util.patching import FOR_TASKS, Patches
 from agentflow.execution.task_context.current_task import current_buffer, current_task
 from agentflow.task_output import captured_output
+from agentflow.task_output.inline_charts import follow_inline_backend
 from agentflow.task_output.log_records import route_records
 from agentflow.task_output.tqdm_bars import TQDM_MODULES, patch_tqdm
+
+
+def follow_sent_calls() -> None:
+    """Install the hooks for the output of calls that were sent to this process."""
+    stamp_records()
+    follow_libraries()
+    follow_inline_backend()
 
 
 def follow_libraries() -> None:
