@@ -16,7 +16,6 @@ From its outcome to the masters:
 
 For particular features:
 
-- `joint_results` divides the outcome of a call with `batch_size=` among its tasks.
 - `caching` is the interface to the cache, and `cached_results` reads the results that are in one.
 - `async_objects` finds the calls that need the common event loop.
 - `locks` and `lending_lock` provide the cluster's locks. `slot_lending` frees the slot of a task while it waits.

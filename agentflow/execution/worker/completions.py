@@ -28,7 +28,7 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskKind,
 )
-from agentflow.core.nodes.joint_orders import JointCompletion, rows_in
+from agentflow.core.nodes.joint_orders import JointCompletion, rows_in, time_shares
 from agentflow.core.nodes.messages import Order, growth_of, sendable
 from agentflow.core.nodes.order_range import part_of
 from agentflow.core.scheduling import Workflow
@@ -49,7 +49,6 @@ from agentflow.execution.worker.caching import Findings, Observed, PendingWrites
 from agentflow.execution.worker.call_arguments import InputsLost
 from agentflow.execution.worker.call_tables import CallTables
 from agentflow.execution.worker.failures import LatestFailure, error_bytes, report_of, without_frames
-from agentflow.execution.worker.joint_results import as_small, outcomes_of_rows
 from agentflow.execution.worker.small_outcomes import SmallOutcomes
 from agentflow.executors.base import CallOutcome
 from agentflow.executors.timeouts import CallTimedOut
@@ -362,7 +361,7 @@ class Completer:
                 values = values.read()
         if findings is not None:
             values = list(map(Observed, values, self._tables.cache.findings_of_rows(findings, values)))
-        outcomes = outcomes_of_rows(outcome, values)
+        outcomes = _outcomes_of_rows(outcome, values)
         del values  # the store copies a result that has any other reference
         of_rows = self._store_rows_together(carrier, outcomes, pending) if keep else None
         if of_rows is None:
@@ -389,11 +388,8 @@ class Completer:
         if not self.groups_small():
             return None
         result_pickler = ResultPickler(is_sent=False, constants=self._tables.get(carrier).constants())
-        small = as_small(carrier.rows, outcomes, result_pickler)
-        if small is None:
-            return None
-        stored_sizes = self.store_small(carrier.rows, small, pending)
-        return None if stored_sizes is None else small.completions(stored_sizes)
+        small = SmallOutcomes.of_outcomes(carrier.rows, outcomes, result_pickler)
+        return None if small is None else self.store_small(carrier.rows, small, pending)
 
     def _compile_returned(self, order: Order, flow: Workflow) -> tuple[Grown, CallTable]:
         """Compile a workflow that a task has returned, with the settings and the cache of its run."""
@@ -467,8 +463,8 @@ class Completer:
 
     def store_small(
         self, orders: Sequence[Order], small: SmallOutcomes, pending: PendingWrites | None
-    ) -> Sequence[int] | None:
-        """Store small results of a batch, also in their run's cache, and return their sizes in the store.
+    ) -> list[Ended] | None:
+        """Store small results of a batch, also in their run's cache, and return their completions.
 
         None means that the store has taken none of them, so that each needs `complete`.
         """
@@ -487,7 +483,17 @@ class Completer:
                 self._tables.cache.record(
                     stored, table, values_of(small.snapshots), durations, small.findings, pending
                 )
-        return stored_sizes
+        return small.completions(stored_sizes)
+
+
+def _outcomes_of_rows(outcome: CallOutcome, values: list[Any]) -> list[CallOutcome]:
+    """Return an outcome for each of the values that a joint call has returned, with an equal share of its time."""
+    count = len(values)
+    shares = time_shares(outcome.started, outcome.finished, count)
+    return [
+        CallOutcome(value, None, started, finished, outcome.cpu_s / count)
+        for value, (started, finished) in zip(values, shares, strict=True)
+    ]
 
 
 def _postponed_or_skipped(

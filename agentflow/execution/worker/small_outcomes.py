@@ -12,10 +12,11 @@ from typing import Any, NamedTuple
 
 from agentflow.core.control.commands import CompletedRange, Completion, Ended, Settlement
 from agentflow.core.control.ranges import MIN_RANGE
+from agentflow.core.nodes.messages import Order
 from agentflow.execution.worker.caching import Findings, Observed
 from agentflow.executors.base import CallOutcome
 from agentflow.ids import AttemptId
-from agentflow.objects.small_pickles import values_of
+from agentflow.objects.small_pickles import ResultPickler, values_of
 
 
 class SmallOutcomes(NamedTuple):
@@ -49,6 +50,29 @@ class SmallOutcomes(NamedTuple):
         """Return the table for a flat list: the cells of the first row, then those of the second, and so on."""
         width = len(cls._fields)
         return cls._make(cells[column::width] for column in range(width))
+
+    @classmethod
+    def of_outcomes(
+        cls, rows: Sequence[Order], outcomes: list[CallOutcome], result_pickler: ResultPickler
+    ) -> SmallOutcomes | None:
+        """Return the table for the rows of a joint call, or None unless all their results are small."""
+        cells: list[Any] = []
+        for row, outcome in zip(rows, outcomes, strict=True):
+            value, findings = outcome.value if type(outcome.value) is Observed else (outcome.value, None)
+            snapshot, size = result_pickler.take(value)
+            if not size:
+                return None
+            cells += (
+                row.attempt,
+                snapshot,
+                size,
+                findings,
+                outcome.started,
+                outcome.finished,
+                outcome.cpu_s,
+                0,
+            )
+        return cls.of_rows(cells)
 
     def outcomes(self) -> list[CallOutcome]:
         """Return an outcome for each row, for when the results have to be stored one by one after all."""
