@@ -2,7 +2,7 @@
 
 - `compile` does that, with the snapshots of `arguments`. `batches` implements `chunksize=`, and `joblib_calls` turns the
   calls of joblib and scikit-learn into tasks.
-- For `batch_size=`, `joint_options` tells the masters which tasks may share a call, and `joint_calls` makes that call.
+- `joint_calls` makes the call that several tasks share under `batch_size=`.
 - `stored_flow` and `shared_values` store a run for other processes. `marks` are the fingerprints that are stored with it.
 - `placer` creates the placement of each function. `repeats` numbers the equal calls of a job.
 - `dask_tasks` evaluates the nodes of a Dask graph. `table_futures` replaces futures by `future_arguments`.

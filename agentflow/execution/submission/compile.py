@@ -20,6 +20,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import replace
 
 from agentflow._util.text import shorten
 from agentflow.core.control.commands import Cap, Grown, Joint, Rate, RetryDelay, Share, SubmitRun, TaskOptions
@@ -39,7 +40,6 @@ from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
-from agentflow.execution.submission.joint_options import with_joints
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.marks import CodeMarks
 from agentflow.execution.submission.shared_generators import (
@@ -448,7 +448,7 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
     if batch_sizes_in(flow):
-        graph = with_joints(graph, _joint_maps(flow, position), calls)
+        graph = _with_joints(graph, _joint_maps(flow, position), calls)
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
@@ -473,6 +473,37 @@ def _joint_maps(flow: Workflow, position: Mapping[TaskId, int]) -> dict[Joint, S
         tasks = item_ids(handle) if handle.static else [expander_id(stem)]
         found[Joint(stem, size)] = [position[task] for task in tasks]
     return found
+
+
+def _with_joints(graph: Grown, maps: Mapping[Joint, Sequence[int]], calls: Sequence[Call | None]) -> Grown:
+    """Tell the masters which tasks may share a call, by a `Joint` in their options. A dynamic map has that of its expander."""
+    may_wait = _has_only_earlier_dependencies(graph)
+    numbers = graph.option_of or (0,) * len(graph.ids)
+    options = [graph.options[number] for number in numbers]
+    for joint, positions in maps.items():
+        first = calls[positions[0]] if positions else None
+        if first is None:  # the map has no items
+            continue
+        # Halving repeats calls without `retries=` too, so it has to obey a `Retry-After`.
+        function = function_name(first.fn)
+        needs = [need for at in positions for need in graph.dependencies[at]]
+        if needs and may_wait and max(needs) < min(positions):
+            joint = replace(joint, waits_to_fill=True)
+        joined = {
+            number: replace(graph.options[number], joint=joint, function=function)
+            for number in {numbers[at] for at in positions}
+        }
+        for at in positions:
+            options[at] = joined[numbers[at]]
+    distinct = {id(each): each for each in options or graph.options}
+    position_of = {key: at for at, key in enumerate(distinct)}
+    option_of = tuple([position_of[id(each)] for each in options]) if len(distinct) > 1 else ()
+    return replace(graph, options=tuple(distinct.values()), option_of=option_of)
+
+
+def _has_only_earlier_dependencies(graph: Grown) -> bool:
+    """Return whether no `after=` names a later task. Otherwise one row may depend on another, which must not wait for it."""
+    return all(max(needs) < at for at, needs in enumerate(graph.dependencies) if needs)
 
 
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
@@ -618,7 +649,7 @@ def compile_growth(
     )
     submission = Submission(EarlierRuns(), is_cached=is_cached and not table.settings.seeds)
     table.settings = table.settings._replace(shared_draws=shared_draws(arguments, variables, submission))
-    return msgspec.structs.replace(graph, order=_ranks(graph)), table
+    return replace(graph, order=_ranks(graph)), table
 
 
 def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
