@@ -19,19 +19,28 @@ from collections.abc import Coroutine, Mapping, Sequence
 from types import CoroutineType, FunctionType
 from typing import Any, NamedTuple
 
-from agentflow.core.nodes.messages import Order
+from agentflow._util.diverting import divert
+from agentflow._util.patching import FOR_TASKS
+from agentflow.core.control.commands import TaskWarning
+from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.handles import item_ids
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import nodes_in
 from agentflow.core.task_ids import item_position
+from agentflow.errors.user_code import module_of
 from agentflow.execution.global_state import numpy_generator, python_generator
-from agentflow.execution.global_state.calls import call_here
+from agentflow.execution.global_state.callers import caller
+from agentflow.execution.global_state.calls import RunningCall, call_here
+from agentflow.execution.global_state.entropy import NUMPY_SEED_BITS, is_unseeded_generator
 from agentflow.execution.global_state.python_generator import is_native
 from agentflow.execution.reach.search import links_to_data
 from agentflow.execution.reach.wrappers import ChunkWrapper, shared_part
 from agentflow.ids import TaskId
 from agentflow.introspection.global_generators import SavedGenerators
 from agentflow.introspection.reach import Links, reach
+from agentflow.task_output import captured_output
+from agentflow.task_output.task_warnings import UNSEEDED
 
 
 class TaskSeed(NamedTuple):
@@ -92,8 +101,6 @@ class TaskSeeds:
 
     def call(self, call: functools.partial[Any], order: Order) -> Any:
         """Make an order's call. If it returns a coroutine, its streams last until that ends."""
-        from agentflow.execution.task_context.new_generators import watch_new_generators
-
         if (seed := self.find(order.call)) is None:
             return call()
         if seed.place is None:
@@ -101,7 +108,7 @@ class TaskSeeds:
         import numpy.random  # noqa: F401  # the task may import it later
 
         if running := call_here():
-            watch_new_generators(running)
+            _watch_new_generators(running)
         if running and python_generator.is_hooked() and not numpy_generator.Router.is_refused:
             numpy_generator.give_private_stream(running)
             python_generator.give_private_stream(running, lambda: self._draws_natively(call))
@@ -188,3 +195,26 @@ def _seed(seed: TaskSeed) -> None:
 async def _await(coroutine: Coroutine[Any, Any, Any], stack: contextlib.ExitStack) -> Any:
     with stack:
         return await coroutine
+
+
+def _watch_new_generators(call: RunningCall) -> None:
+    """Warn if a call or its threads make a NumPy generator that the operating system seeds, with or without a cache."""
+    call.seeded_output = captured_output.current()
+    FOR_TASKS.once(_warn_if_unseeded, divert, FOR_TASKS, random.SystemRandom.getrandbits, _warn_if_unseeded)
+
+
+def _warn_if_unseeded(original: Any, args: tuple[Any, ...], _kwargs: dict[str, Any]) -> Any:
+    """Observe the entropy, and never replace it, because `secrets` takes it from the same function."""
+    call = call_here() if args[1:] == (NUMPY_SEED_BITS,) else None
+    if call and (output := call.seeded_output) and is_unseeded_generator(stack := caller()):
+        call.seeded_output = None
+        text = (
+            f"{name_of(call.call.func)}() makes a NumPy generator without a seed, so task_seed= does not make its "
+            "numbers repeat; write rng = np.random.default_rng(np.random.randint(2**31, size=4)), and draw from "
+            "that or pass it to the library"
+        )
+        frame = stack.user or stack.between[-1]
+        capture = captured_output.current() or output  # a thread that the call has started has none
+        file = sendable(frame.f_code.co_filename)
+        capture.warn(TaskWarning(sendable(text), UNSEEDED, file, frame.f_lineno, module_of(frame)))
+    return original

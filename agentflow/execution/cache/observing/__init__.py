@@ -14,7 +14,6 @@ with `Findings`: facts about files, which are stored in the entry and checked at
 - `facts` describes the state of a file, and checks it later. `row_facts` divides the facts of a call among its rows.
 - `environment` adds the environment variables that libraries look up.
 - `randomness` finds out whether a call drew unseeded random numbers, with `torch_draws` for PyTorch.
-  `new_generators` warns of those that `task_seed=` misses.
 - `catalogs` looks behind the views of DuckDB. `hidden_reads` recognizes the reads that no hook can see.
 - `memos` distrusts a memoized helper that may remember an answer from other variables or unobserved files.
   `memo_files` has the files that such a helper has read, and `memo_settings` the settings in what it has returned.
