@@ -115,18 +115,9 @@ class Placer:
         search = Search()
         earlier_classes: dict[int, type] = {}
         for placement in table.placements.own:
-            if not placement.takes_snapshot:
-                continue
-            placement.drop_snapshot()
-            capture = self._capture(placement, table, search, earlier_classes)
-            if capture is None:
-                continue
-            if placement.asked == "auto":
-                self._prepare_auto(
-                    placement, capture, search, table.settings.initializer, is_as_submitted=False
-                )
-            else:
-                placement.set_snapshot(capture, is_as_submitted=False)
+            if placement.takes_snapshot:
+                placement.drop_snapshot()
+                self._take_snapshot(placement, table, search, earlier_classes, is_as_submitted=False)
 
     def close(self) -> None:
         """Free the values of module variables, and the caches of the threads' copies of memoized functions."""
@@ -167,29 +158,27 @@ class Placer:
             why=Choice.UNMEASURED.value if asked == "auto" else "executor= says so",
             job=_job_of(run, table, positions, options),
         )
-        if not placement.takes_snapshot:
-            return placement
-
-        capture = self._capture(placement, table, search, earlier_classes)
-        if capture is None:
-            return placement
-        if asked == "auto":
-            self._prepare_auto(placement, capture, search, table.settings.initializer, is_as_submitted=True)
-        else:
+        if placement.takes_snapshot:
             # The calls see the variables as they were at submission only if all of them use the snapshot. A worker's
             # thread, or another machine, gets the variables as they are when its call starts.
             all_use_snapshot = placement.variables is Variables.COPIED and all(
                 map(stays_on_machine, executors)
             )
-            placement.set_snapshot(capture, is_as_submitted=all_use_snapshot)
+            self._take_snapshot(placement, table, search, earlier_classes, is_as_submitted=all_use_snapshot)
         return placement
 
     # --- Step 3: the snapshot -------------------------------------------------------------------------------
 
-    def _capture(
-        self, placement: FunctionPlacement, table: CallTable, search: Search, earlier_classes: dict[int, type]
-    ) -> Capture | None:
-        """Pickle the function of a placement. If that fails, apply `_handle_unpicklable` and return None.
+    def _take_snapshot(
+        self,
+        placement: FunctionPlacement,
+        table: CallTable,
+        search: Search,
+        earlier_classes: dict[int, type],
+        *,
+        is_as_submitted: bool,
+    ) -> None:
+        """Pickle the function of a placement, and go on to step 4. If that fails, apply `_handle_unpicklable`.
 
         `earlier_classes` has the program's classes that the workflow's earlier functions use, by `id`, and gains those
         of this function. In `fit(load())`, `fit` may get an instance of a class that only `load` names.
@@ -200,7 +189,7 @@ class Placer:
             capture = self._pickle(calls, search, earlier_classes, is_auto=placement.asked == "auto")
         except Exception as error:  # a class's own `__reduce__` may raise anything
             _handle_unpicklable(placement, calls[0], error)
-            return None
+            return
         contents = capture.contents
         if contents.incomplete:
             warn_of_results(
@@ -226,7 +215,11 @@ class Placer:
             takes_results=calls[-1].has_handles,
             is_single=len(table.calls) == 1,
         )
-        return capture._replace(offered=offered)
+        capture = capture._replace(offered=offered)
+        if placement.asked == "auto":
+            self._prepare_auto(placement, capture, search, initializer, is_as_submitted=is_as_submitted)
+        else:
+            placement.set_snapshot(capture, is_as_submitted=is_as_submitted)
 
     def _pickle(
         self, calls: Sequence[Call], search: Search, earlier_classes: dict[int, type], *, is_auto: bool
