@@ -24,7 +24,7 @@ from agentflow.core.nodes.orders import order_outside
 from agentflow.core.scheduling import Call
 from agentflow.core.task_ids import ParsedId
 from agentflow.errors import NoSuchTask
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.submission.batches import InBatches, failed_item, outcomes_in
 from agentflow.execution.submission.compile import CallTable
 from agentflow.executors.choose import stays_in_process

@@ -16,8 +16,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import StateCode
 from agentflow.core.nodes.messages import TaskFailure
 from agentflow.core.task_ids import ParsedId
-from agentflow.execution.placement.function_placement import FunctionPlacement
-from agentflow.execution.placement.locations import Launch, Location
+from agentflow.execution.placement.function_placement import FunctionPlacement, Launch, Location
 from agentflow.execution.submission.batches import failed_item, outcomes_in
 
 ENOUGH_FAILURES: Final = 3

@@ -28,7 +28,7 @@ from agentflow.execution.engines.engine_job import (
     Progress,
     Running,
 )
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.processes.batch_reports import ReportReader, shifted
 from agentflow.execution.processes.shipping import Pickled
 from agentflow.execution.submission.compile import CallTable

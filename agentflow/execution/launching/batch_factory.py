@@ -20,7 +20,7 @@ from collections.abc import Callable
 
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.launching.shared_slots import SharedSlots
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.processes.process_batch import ProcessBatch, stack_in_process
 from agentflow.execution.telemetry.stacks import ON_EXECUTOR, OUTSIDE_CALL, Stack
 from agentflow.execution.worker.running_batch import RunningBatch, WorkerServices

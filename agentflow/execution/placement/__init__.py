@@ -4,7 +4,6 @@ A *placement* is that decision for one function of one run. A call in a process 
 variables; see `snapshots`. Under `executor="auto"` threads get copies too, so that a result does not depend on where its
 call happened to run.
 
-- `function_placement` holds the decision. `submission.placer` creates one for each function of a run.
+- `function_placement` holds the decision, and where each batch went. `submission.placer` creates one for each function of a run.
 - `choice` is the rule by which the process pool of `admission` decides for `executor="auto"`.
-- `locations` records where each batch went, for `run.explain()` and `run.check()`.
 """

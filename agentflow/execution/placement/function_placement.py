@@ -35,9 +35,8 @@ from msgspec.structs import replace
 from agentflow.core.control.commands import CALLS, SubmitRun, TaskOptions
 from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.messages import Order
-from agentflow.core.nodes.order_range import calls_of
+from agentflow.core.nodes.order_range import calls_of, columns_of
 from agentflow.execution.placement.choice import Choice, Job
-from agentflow.execution.placement.locations import Launch
 from agentflow.execution.snapshots.contents import CallContents
 from agentflow.execution.snapshots.snapshot import PickledFunction
 from agentflow.ids import AttemptId
@@ -78,6 +77,28 @@ class Variables(enum.Enum):
     """Copies, on a thread as in a process. The program's `seen` stays empty."""
     BY_WORKER = enum.auto()
     """The program's own on the workers that have threads, and copies on the others."""
+
+
+class Location(enum.IntEnum):
+    """Where a worker has made a call. Reports list the locations in this order."""
+
+    THREAD = enum.auto()
+    PROCESS = enum.auto()
+    """A process that agentflow started."""
+    EXECUTOR = enum.auto()
+    """An executor that the user gave, other than a pool of threads."""
+
+
+class Launch(NamedTuple):
+    """Where the calls of one function in one batch went, for `run.explain()`, `run.check()` and the hints on errors.
+
+    It lasts as long as the run. For consecutive items of a map both sequences are ranges, so that it needs little memory.
+    """
+
+    location: Location
+    attempts: Sequence[AttemptId]
+    tasks: Sequence[int]
+    """For each attempt, the position of its task in the run."""
 
 
 class Capture(NamedTuple):
@@ -233,9 +254,9 @@ class FunctionPlacement:
         if self.runs_on is RunsOn.EITHER and not keeps_reason:
             self.why = choice.value
 
-    def record_launch(self, first_attempt: AttemptId, launch: Launch) -> None:
+    def record_launch(self, first_attempt: AttemptId, location: Location, orders: Sequence[Order]) -> None:
         """Record where a batch has gone. If it moves later, the new entry replaces this one."""
-        self.launches[first_attempt] = launch
+        self.launches[first_attempt] = Launch(location, *columns_of(orders, "attempt", "task"))
 
 
 @dataclass(eq=False)

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 
 from agentflow.core.control.commands import Completion, Ended
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.worker.call_runner import CallRunner
 from agentflow.execution.worker.open_orders import OpenOrders

@@ -13,7 +13,7 @@ from typing import Any
 
 from agentflow.core.control.commands import Completion, Ended
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.task_context.current_task import enter
 from agentflow.execution.telemetry.stacks import Stack
 from agentflow.execution.worker.attempt import BatchContext

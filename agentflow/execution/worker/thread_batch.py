@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 
 from agentflow.core.control.commands import Completion, Ended
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.telemetry.core_waits import CoreWaitClock
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
 from agentflow.execution.worker.batch_calls import batch_calls

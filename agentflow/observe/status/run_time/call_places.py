@@ -10,8 +10,7 @@ from typing import Final
 
 from agentflow._util.text import plural
 from agentflow.execution.placement.choice import Choice
-from agentflow.execution.placement.function_placement import FunctionPlacement, RunsOn
-from agentflow.execution.placement.locations import Location
+from agentflow.execution.placement.function_placement import FunctionPlacement, Location, RunsOn
 from agentflow.observe.status.run_time.measures import Measures
 
 MAX_NAMED: Final = 3
