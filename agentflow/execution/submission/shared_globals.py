@@ -18,7 +18,7 @@ import operator
 import pickle
 import threading
 import weakref
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
 from functools import partial
 from types import FunctionType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -160,27 +160,13 @@ class SharedGlobals:
             for name in filter(generators.get, generators):
                 warn(_DRAWN, name)
             return
-        number = watch.number_of(at)
         options = options_at(run, at)
         is_serial = not is_concurrent or options.locks or (options.cap and options.cap.count == 1)
         if is_serial:
             return
-        suspects = [
-            _Suspect(STATES[name], operator.eq, 1, partial(warn, _DRAWN, name)) for name in generators
-        ]
-        for name, rng in code.find(_own_generators).items():
-            suspects.append(
-                _Suspect(partial(pickle.dumps, rng), operator.eq, 1, partial(warn, _SHARED, name))
-            )
-        for name, model in code.find(_models).items():
-            suspects.append(
-                _Suspect(model.attributes, _are_same, model.changes, partial(warn, _REFITTED, name))
-            )
-        for name, read in code.find(_overwritten).items():
-            # Calls that all write the same value make one change.
-            suspects.append(_Suspect(read, _are_equal, 2, partial(warn, _OVERWRITTEN, name), is_early=True))
-        if suspects and self._count_slots(options.group) > 1:
-            watch.suspects[number] = suspects
+        states = [*(_State(_DRAWN, name, STATES[name]) for name in generators), *code.find(_objects)]
+        if states and self._count_slots(options.group) > 1:
+            watch.suspects[watch.number_of(at)] = [_Suspect(state, warn) for state in states]
 
     def _warn(self, callee: Any, fn: FunctionType, template: str, name: str) -> None:
         """Warn of a callee at the definition of its first function. Whatever the filters are, this fails no call."""
@@ -224,7 +210,7 @@ class GlobalsWatch:
         self.variables.before(self.number_of(at), attempt)
         if self.suspects:
             for suspect in self.suspects.get(self.number_of(at), ()):
-                if suspect.is_early:
+                if suspect.state.is_early:
                     suspect.check()
 
     def continues_as(self, attempt: AttemptId, coroutine: Coroutine[Any, Any, Any]) -> None:
@@ -244,19 +230,22 @@ class GlobalsWatch:
         return self.variables.close()
 
 
-class _Model(NamedTuple):
-    """An estimator, and the number of changes that show that several calls fit it."""
+class _State(NamedTuple):
+    """Something that calls share, and the warning that is due when it has changed a number of times.
 
-    estimator: Any
-    changes: int
+    State that `is_early` is also compared before calls, since all of them may have overwritten it when the first ends.
+    """
 
-    def attributes(self) -> list[Any]:
-        # Private ones may be caches, which a prediction fills.
-        return [value for name, value in vars(self.estimator).copy().items() if not name.startswith("_")]
+    template: str
+    name: str
+    read: Callable[[], Any]
+    is_same: Callable[[Any, Any], bool] = operator.eq
+    changes: int = 1
+    is_early: bool = False
 
 
 class _Findings(NamedTuple):
-    """What a function shares with the program, by the finder that has found it, such as `_models`."""
+    """What a function shares with the program, by the finder that has found it, such as `_places`."""
 
     fn: Any
     by_finder: dict[Callable[[_Code], Any], Any]
@@ -294,32 +283,38 @@ def _generators(code: _Code) -> dict[str, bool]:
     return seeded_generators_in(code.called, code.search.reached(code.roots))
 
 
-def _own_generators(code: _Code) -> dict[str, Any]:
-    return seeded_objects_in(code.called)
+def _objects(code: _Code) -> list[_State]:
+    """Return the seeded generators, the estimators and the dicts among the variables that the calls may change."""
+    seeded = seeded_objects_in(code.called)
+    generators = [_State(_SHARED, name, partial(pickle.dumps, rng)) for name, rng in seeded.items()]
+    changed = [*_models(code), *_overwritten(code)]
+    return generators if not changed or _uses_lock(code) else generators + changed
 
 
-def _overwritten(code: _Code) -> dict[str, Callable[[], list[Any]]]:
-    """Return the dicts in which each call sets keys and then reads them, each with a reader of their values."""
+def _overwritten(code: _Code) -> Iterable[_State]:
+    """Return the dicts in which each call sets keys and then reads them."""
 
     def helpers_always_used(fn: FunctionType) -> Iterator[FunctionType]:
         used = (access.value for access in code.search.accesses_of(fn) if access.use.is_unconditional)
         return filter(is_users_function, used)
 
     functions = code.called.functions
-    found: dict[str, Callable[[], list[Any]]] = {}
+    found: dict[str, _State] = {}
     for fn in walk(functions[:1], helpers_always_used, id):
         for name in {use.name for use in reading_of(fn.__code__).uses if use.scope == "global"}:
             if keys := keys_overwritten(fn, name):
                 settings = fn.__globals__.get(name, {})
                 if keys := keys & keys_read(functions, name, settings):
-                    found[name] = partial(_values_at, settings, keys)
-    return {} if found and _uses_lock(code) else found
+                    read = partial(_values_at, settings, keys)
+                    # Calls that all write the same value make one change.
+                    found[name] = _State(_OVERWRITTEN, name, read, _are_equal, changes=2, is_early=True)
+    return found.values()
 
 
-def _models(code: _Code) -> dict[str, _Model]:
-    """Return the estimators that the calls may fit, by their variables."""
+def _models(code: _Code) -> Iterable[_State]:
+    """Return the estimators that the calls may fit."""
     names = code.called.names
-    found: dict[str, _Model] = {}
+    found: dict[str, _State] = {}
     for access in code.called.accesses:
         use, value = access.use, access.value
         kind = type(value)
@@ -328,16 +323,26 @@ def _models(code: _Code) -> dict[str, _Model]:
         # The code takes it whole and names one of its attributes, as in `svc.C = C`.
         may_set = not use.path and not reading_of(access.fn.__code__).names.isdisjoint(vars(value).copy())
         is_fitted = may_set or not _FITS.isdisjoint(use.path or ())
+        model = _State(_REFITTED, use.name, partial(_public_attributes, value), _are_same)
         if is_fitted and use.is_unconditional:
-            found[use.name] = _Model(value, 1)
+            found[use.name] = model
         elif is_fitted or (names & _FITS and names.isdisjoint(("clone", "deepcopy"))):
             # One call or the program may fit it, which is seen once during the fit and once after it.
-            found.setdefault(use.name, _Model(value, 3))
-    return {} if found and _uses_lock(code) else found
+            found.setdefault(use.name, model._replace(changes=3))
+    return found.values()
 
 
 def _uses_lock(code: _Code) -> bool:
     return any(hasattr(type(access.value), "acquire") for access in code.called.accesses)
+
+
+def _public_attributes(estimator: Any) -> list[Any]:
+    # Private ones may be caches, which a prediction fills.
+    return [value for name, value in vars(estimator).copy().items() if not name.startswith("_")]
+
+
+def _are_same(before: list[Any], now: list[Any]) -> bool:
+    return list(map(id, before)) == list(map(id, now))
 
 
 def _values_at(settings: dict[Any, Any], keys: set[Any]) -> list[Any]:
@@ -349,34 +354,22 @@ def _are_equal(old: list[Any], new: list[Any]) -> bool:
 
 
 class _Suspect:
-    """Warns when some state has changed a number of times. Task threads share it; `_lock` guards the comparison.
+    """Watches a `_State` during one run. Task threads share it; `_lock` guards the comparison."""
 
-    State that `is_early` is also compared before calls, since all of them may have overwritten it when the first ends.
-    """
-
-    def __init__(
-        self,
-        read: Callable[[], Any],
-        is_same: Callable[[Any, Any], bool],
-        changes: int,
-        warn: Callable[[], None],
-        *,
-        is_early: bool = False,
-    ) -> None:
-        self.is_early = is_early
-        self._read, self._is_same, self._changes, self._warn = read, is_same, changes, warn
-        self._state, self._calls, self._lock = read(), 0, threading.Lock()
+    def __init__(self, state: _State, warn: Callable[[str, str], None]) -> None:
+        self.state = state
+        self._warn = warn
+        self._value = state.read()
+        self._changes_left = state.changes
+        self._calls = 0
+        self._lock = threading.Lock()
 
     def check(self) -> None:
         self._calls += 1
         is_sampled = self._calls < CHECKED_CALLS or not self._calls % CHECKED_CALLS
-        if is_sampled and self._changes > 0:
+        if is_sampled and self._changes_left > 0:
             with self._lock:
-                before, self._state = self._state, self._read()
-                self._changes -= not self._is_same(before, self._state)
-            if self._changes <= 0:
-                self._warn()
-
-
-def _are_same(before: list[Any], now: list[Any]) -> bool:
-    return list(map(id, before)) == list(map(id, now))
+                before, self._value = self._value, self.state.read()
+                self._changes_left -= not self.state.is_same(before, self._value)
+            if self._changes_left <= 0:
+                self._warn(self.state.template, self.state.name)
