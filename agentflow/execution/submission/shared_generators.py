@@ -109,45 +109,32 @@ def taken_as_variables(
     positions: dict[int, Any] = defaultdict(list) if functions else {0: range(len(calls))}
     for position, number in enumerate(functions):
         positions[number].append(position)
-    found = _GeneratorVariables(calls, tasks, search)
-    for of_function in filter(None, positions.values()):
-        # The closures of a function, or the objects of a method, are alike in whether they have generators.
-        if has_copies(of_function[0]) and found.variables_of(of_function[0]):
-            for position in of_function:
-                found.add(position)
-    return [each for each in found.taken.values() if each.takers]
+    taken: dict[int, Taken] = {}  # by the `id` of a variable's value
+    of_code: dict[tuple[int, ...], list[Taken]] = {}
 
-
-class _GeneratorVariables:
-    """Collects the variables of a workflow's calls that hold generators."""
-
-    def __init__(self, calls: Sequence[Call | None], tasks: Sequence[TaskId], search: Search) -> None:
-        self.taken: dict[int, Taken] = {}
-        """By the `id` of a variable's value."""
-        self._calls, self._tasks = calls, tasks
-        self._search = search
-        self._of_code: dict[tuple[int, ...], list[Taken]] = {}
-
-    def add(self, position: int) -> None:
-        """Count the calls of a task among the takers of their variables."""
-        if (call := self._calls[position]) is not None:
-            for each in self.variables_of(position):
-                each.takers.extend(takers_of(call, position, self._tasks[position]))
-
-    def variables_of(self, position: int) -> list[Taken]:
-        """Return the variables of a task's function, and of the functions among its arguments."""
-        if (call := self._calls[position]) is None:
-            return []
+    def variables_of(call: Call) -> list[Taken]:
+        """Return the variables of a call's function, and of the functions among its arguments."""
         callee = unwrapped(call.fn)
         passed = [each for each in (*call.args, *call.kwargs.values()) if type(each) is FunctionType]
         key = tuple(map(id, (callee, *passed)))
-        if key not in self._of_code:
-            variables = CopiedVariables(callee, passed, Copied.MODULES, self._search).variables
+        if key not in of_code:
+            variables = CopiedVariables(callee, passed, Copied.MODULES, search).variables
             values = {id(value): value for value in (variable.read() for variable in variables)}
-            for at in values.keys() - self.taken.keys():
-                self.taken[at] = Taken(generators_in(values[at], limit=SEARCHED_OBJECTS), [])
-            self._of_code[key] = [self.taken[at] for at in values if self.taken[at].generators]
-        return self._of_code[key]
+            for at in values.keys() - taken.keys():
+                taken[at] = Taken(generators_in(values[at], limit=SEARCHED_OBJECTS), [])
+            of_code[key] = [taken[at] for at in values if taken[at].generators]
+        return of_code[key]
+
+    for of_function in filter(None, positions.values()):
+        first = calls[of_function[0]]
+        # The closures of a function, or the objects of a method, are alike in whether they have generators.
+        if first is None or not (has_copies(of_function[0]) and variables_of(first)):
+            continue
+        for position in of_function:
+            if (call := calls[position]) is not None:
+                for each in variables_of(call):
+                    each.takers.extend(takers_of(call, position, tasks[position]))
+    return [each for each in taken.values() if each.takers]
 
 
 def heir_among(
