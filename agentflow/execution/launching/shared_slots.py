@@ -14,20 +14,18 @@ from __future__ import annotations
 import functools
 import logging
 import threading
-from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from agentflow.core.nodes.messages import Order
 from agentflow.errors import InvalidConfig
 from agentflow.execution.worker.attempt import Attempt
 from agentflow.execution.worker.completions import BatchLost, OrderReturned
+from agentflow.execution.worker.running_batch import WorkerServices
 from agentflow.executors import ProcessRunner, Runner, ThreadRunner
-from agentflow.executors.base import BoundCall, CallOutcome, Clock, Done
+from agentflow.executors.base import BoundCall, CallOutcome, Done
 from agentflow.executors.peak_memory import peak_meter
-from agentflow.executors.timeouts import Alarms
-from agentflow.ids import AttemptId, NodeId
+from agentflow.ids import NodeId
 from agentflow.task_output import captured_output
 
 if TYPE_CHECKING:
@@ -76,34 +74,19 @@ class SharedSlots:
     ----------
     runner : Runner
         The worker's runner.
-    orders : mapping
-        The worker's current orders, which name their slots.
-    alarms : Alarms
-        Limits the time that cancelled calls get to end.
+    services : WorkerServices
+        Those of the worker. Its orders name their slots, and its alarms limit the time that cancelled calls get to end.
     worker : str
         The worker's id.
-    clock : callable
-        Returns the time in seconds, for the timestamps of outcomes.
-    receive : callable
-        Receives the messages of calls in a process.
     """
 
-    def __init__(
-        self,
-        runner: Runner,
-        orders: Mapping[AttemptId, Order],
-        alarms: Alarms,
-        *,
-        worker: NodeId,
-        clock: Clock,
-        receive: Callable[[object], None],
-    ) -> None:
-        self._receive = receive
+    def __init__(self, runner: Runner, services: WorkerServices, worker: NodeId) -> None:
         self._runner = runner
-        self._orders = orders
-        self._alarms = alarms
+        self._orders = services.orders
+        self._alarms = services.alarms
+        self._clock = services.calls.clock
+        self._receive = services.receive
         self._worker = worker
-        self._clock = clock
         self._lock = threading.Lock()
         self._open: dict[_LoopId, _Slot] = {}
         """The slots whose loops take further calls. A loop is closed when it leaves this dict."""

@@ -184,12 +184,10 @@ class WorkerRunner:
         self._move_lock = threading.Lock()
         self._alarms = Alarms()
         self._gate = gate
-        self._shared = SharedSlots(
-            runner, self.orders, self._alarms, worker=worker, clock=calls.clock, receive=self._receive
-        )
         self._services = WorkerServices(
             calls, self.orders, board, self._alarms, self._report_early, self._receive
         )
+        self._shared = SharedSlots(runner, self._services, worker)
         self._factory = BatchFactory(self._services, self._shared, self._admit)
         if isinstance(runner, ThreadRunner) and owned:
             runner.share(self._gate.stack)
