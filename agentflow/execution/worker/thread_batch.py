@@ -14,7 +14,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.execution.placement.function_placement import Location
 from agentflow.execution.telemetry.core_waits import CoreWaitClock
 from agentflow.execution.telemetry.stacks import OUTSIDE_CALL, Stack
-from agentflow.execution.worker.batch_calls import batch_calls
+from agentflow.execution.worker.batch_calls import BatchCalls
 from agentflow.execution.worker.batch_run import BatchRun
 from agentflow.execution.worker.call_arguments import HeldInputs
 from agentflow.execution.worker.call_runner import CallRunner
@@ -87,7 +87,7 @@ class ThreadBatch:
             constants = table.constants if table else lambda: ()
             self._batch.collect_small(work.complete_small, is_sent=False, constants=constants)
         context = work.local_context(self._services.receive)
-        with batch_calls(calls, work.orders, context, cpu_clock=THREAD_TIME) as perform:
+        with BatchCalls(calls, work.orders, context, cpu_clock=THREAD_TIME) as perform:
             if table is not None and table.cache is not None:  # a pickled table has no watches
                 check = calls.cache.code_check(work.orders, table)
                 perform = functools.partial(self._perform_and_check, perform, check)
