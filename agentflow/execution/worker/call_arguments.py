@@ -86,9 +86,9 @@ class ArgumentBinder:
     """Resolves and binds calls with the results in a store. It has no state of its own, so all threads share it."""
 
     def __init__(self, objects: ObjectStore, loader: Loader, make_missing: MakeMissing) -> None:
-        self._objects = objects
-        self._loader = loader
-        self._make_missing = make_missing
+        self.objects = objects
+        self.loader = loader
+        self.make_missing = make_missing
 
     def for_batch(self, orders: Sequence[Order], table: CallTable, context: BatchContext) -> Bind:
         """Return the function that binds each call of a batch, just before it is made."""
@@ -176,9 +176,7 @@ class ArgumentBinder:
                 return call.fn, call.args, call.kwargs
             return copy_call(CopyContext((copy_hints,)), call.fn, call.args, call.kwargs)
         loan = Loan((copy_hints,))
-        inputs = _Inputs(
-            self._objects, self._loader, self._make_missing, order, table, loan, given, refer, shares
-        )
+        inputs = _Inputs(self, order, table, loan, given, refer, shares)
         if order.kind is CALL:
             args = tuple(map(inputs.fill, call.args))
         else:
@@ -210,9 +208,7 @@ class ArgumentBinder:
             ]
         copy_hints = {id(hints): hints for row in rows if (hints := table.lent.get(row.call)) is not None}
         loan = Loan(tuple(copy_hints.values()))
-        inputs = _Inputs(
-            self._objects, self._loader, self._make_missing, order, table, loan, None, refer, shares
-        )
+        inputs = _Inputs(self, order, table, loan, None, refer, shares)
         items = []
         for row, call in zip(rows, calls, strict=True):
             if row.kind is not CALL:
@@ -245,8 +241,8 @@ class _Inputs:
 
     Parameters
     ----------
-    objects, loader, make_missing
-        Those of the `ArgumentBinder`.
+    binder : ArgumentBinder
+        Has the store.
     order, table
         The attempt's order, and the calls of its run.
     loan : Loan
@@ -259,9 +255,7 @@ class _Inputs:
         Receives the random generators in the results that other calls get too.
     """
 
-    objects: ObjectStore
-    loader: Loader
-    make_missing: MakeMissing
+    binder: ArgumentBinder
     order: Order
     table: CallTable
     loan: Loan
@@ -296,7 +290,7 @@ class _Inputs:
         position = self.table.position[handle.id]
         attempt = self._made_by.get(position)
         if attempt is None:
-            return self.make_missing(self.order, handle.id, position)
+            return self.binder.make_missing(self.order, handle.id, position)
         return self.read(position, attempt)
 
     def read(self, task: int, attempt: AttemptId, item: int | None = None) -> Any:
@@ -308,11 +302,11 @@ class _Inputs:
                 self._found[attempt] = reference
                 return reference
             if item is not None:
-                on_engine = self.objects.on_engine(("value", attempt))
+                on_engine = self.binder.objects.on_engine(("value", attempt))
                 if on_engine is not None:
                     return on_engine.item(item)
         except ObjectLost:
-            raise inputs_lost(self.objects, self.order, task) from None
+            raise inputs_lost(self.binder.objects, self.order, task) from None
         value = self._borrow(task, attempt, is_item=item is not None)
         return value if item is None else value[item]
 
@@ -326,9 +320,9 @@ class _Inputs:
             try:
                 kept = self._read(key)
                 if is_cached(kept.value):
-                    kept = self.loader.load(kept.value, attempt)
+                    kept = self.binder.loader.load(kept.value, attempt)
             except ObjectLost:
-                raise inputs_lost(self.objects, self.order, task, self.given or ()) from None
+                raise inputs_lost(self.binder.objects, self.order, task, self.given or ()) from None
         if type(kept.value) not in NEVER_COPIED:
             self.shares.update(shares_in_input(self.table, self.order, task, attempt, kept, is_item=is_item))
         value = self.loan.borrow(kept)
@@ -337,9 +331,9 @@ class _Inputs:
 
     def _read(self, key: Key) -> StoredValue:
         if not self.table.classes:
-            return self.objects.kept(key)
+            return self.binder.objects.kept(key)
         with reading_inputs(self.table.classes):
-            return self.objects.kept(key)
+            return self.binder.objects.kept(key)
 
 
 def _column_binder(calls: CallColumns) -> Bind:
