@@ -201,21 +201,20 @@ class Placer:
         }
         if capture.snapshot and capture.snapshot.files:
             self._latest_files = capture.snapshot.files
-        if not self._own_modules.files():
-            return capture
-        from agentflow.execution.module_variables.offering import ModuleOffers
-
-        with self._making_offers:
-            self._module_offers = self._module_offers or ModuleOffers(self._blobs)
         initializer = table.settings.initializer
-        offered = self._module_offers.take(
-            search,
-            contents.code.values(),
-            initializer.call if initializer else None,
-            takes_results=calls[-1].has_handles,
-            is_single=len(table.calls) == 1,
-        )
-        capture = capture._replace(offered=offered)
+        if self._own_modules.files():
+            from agentflow.execution.module_variables.offering import ModuleOffers
+
+            with self._making_offers:
+                self._module_offers = self._module_offers or ModuleOffers(self._blobs)
+            offered = self._module_offers.take(
+                search,
+                contents.code.values(),
+                initializer.call if initializer else None,
+                takes_results=calls[-1].has_handles,
+                is_single=len(table.calls) == 1,
+            )
+            capture = capture._replace(offered=offered)
         if placement.asked == "auto":
             self._prepare_auto(placement, capture, search, initializer, is_as_submitted=is_as_submitted)
         else:
