@@ -137,9 +137,8 @@ class DaskAdapter:
             client.sync(
                 client.run_on_scheduler, _SetEvents(), topic, deque(maxlen=0), callback_timeout=ANSWER_SECS
             )
-        except (
-            Exception
-        ) as error:  # Dask has no public way, and a scheduler may refuse functions; jobs work without it
+        # Dask has no public way, and a scheduler may refuse functions; jobs work without it.
+        except Exception as error:
             _log.warning(
                 "Dask's scheduler may keep small results in its events under %r (%r); restart it to remove them",
                 topic,

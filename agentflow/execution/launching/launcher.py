@@ -82,27 +82,21 @@ class Guests(Protocol):
         is_idle: Callable[[], bool],
     ) -> bool:
         """Accept the work, or return False. `is_idle()` returns whether this process is running no task."""
-        ...
 
     def recall(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> None:
         """Recall work, if a helper process has it."""
-        ...
 
     def abandon(self, node_id: NodeId, incarnation: int, attempt: AttemptId) -> bool:
         """Abandon an attempt, or return False if no helper process has it."""
-        ...
 
     def stack(self, node_id: NodeId, attempt: AttemptId) -> Stack | None:
         """Return where an attempt is, or None if no helper process has it."""
-        ...
 
     def activities(self) -> list[Activity]:
         """Return the activity of each helper process."""
-        ...
 
     def close(self, timeout_secs: float) -> None:
         """Stop the helper processes."""
-        ...
 
 
 class RunnerLauncher:

@@ -65,10 +65,8 @@ def divide(objects: Sequence[Any], used_once: Sequence[Any]) -> Division:
     >>> division.single_use[0]
     SingleUse(obj={'rows': [1], 'table': ['table']}, borrowed=[['table']])
     """
-    if not used_once:
-        return Division(
-            list(objects), [], {}
-        )  # a search would run the pickling methods of objects for nothing
+    if not used_once:  # a search would run the pickling methods of objects for nothing
+        return Division(list(objects), [], {})
     search = _Search()
     used_once_ids = set(map(id, used_once))
     shared = {id(obj): obj for obj in objects if id(obj) not in used_once_ids}

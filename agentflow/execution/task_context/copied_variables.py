@@ -136,9 +136,8 @@ class CopiedVariables:
             links = Links({"attribute", "class"} if self._is_copy(value) else ())
         elif kind in CONTAINERS:
             links = Links({"item"} if len(value) <= SEARCHED_ITEMS else ())
-        elif (
-            kind not in NEVER_COPIED and kind is not OncePerProcess
-        ):  # a loader is meant to set up its process
+        # A loader is meant to set up its process.
+        elif kind not in NEVER_COPIED and kind is not OncePerProcess:
             links = CALLED | {"class", "attribute"} if is_local(kind.__module__) else CALLED
         return [part.value for part in self._parts_of(value, links)] if links else []
 

@@ -54,19 +54,15 @@ class Locks(Protocol):
 
     def hold(self, owner: str, key: str, metadata: Any = None, **settings: Any) -> BlockingLock:
         """Return a lock to use in a `with` statement."""
-        ...
 
     def hold_all(self, worker: NodeId, order: Order) -> AbstractContextManager[dict[str, BlockingLock]]:
         """Return a context manager that holds all the locks of an order."""
-        ...
 
     def force_release(self, key: str, reason: str | None) -> bool:
         """Release a lock regardless of its holder. Return False if it was free."""
-        ...
 
     def rows(self) -> list[LockInfo]:
         """Return the locks that are currently held, sorted by key."""
-        ...
 
 
 class ClusterLocks:
