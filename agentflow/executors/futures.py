@@ -337,8 +337,7 @@ class ExecutorRunner:
         elif isinstance(error, BrokenExecutor) or names_of(error) & self._engine.deaths:
             down = PeerDown(f"the process of {self.name} that ran this died: {error}", node=self.name)
             down.__cause__, error = error, down
-        now = self._clock()
-        return CallOutcome(None, error, now, now)
+        return CallOutcome.failure(error, self._clock())
 
     def _finish(self, key: int, done: Done, outcome: CallOutcome) -> None:
         try:

@@ -100,7 +100,7 @@ class SharedSlots:
             runner, "in_threads", False
         )
         if not can_run_loop:
-            done(key, self._failure(self._refusal()))
+            done(key, CallOutcome.failure(self._refusal(), self._clock()))
             return
         slot_number = self._orders[key].slot
         environment = runner.environment() if isinstance(runner, ProcessRunner) else None
@@ -183,7 +183,7 @@ class SharedSlots:
             else:
                 self._runner.start(slot.runner_key, functools.partial(_run_in_thread, slot.loop), ended)
         except Exception as error:
-            ended(slot.runner_key, self._failure(error))
+            ended(slot.runner_key, CallOutcome.failure(error, self._clock()))
 
     def _call_ended(self, key: int, outcome: CallOutcome) -> None:
         with self._lock:
@@ -208,7 +208,7 @@ class SharedSlots:
                 f"its slot of {len(keys)} tasks failed ({error}); each runs again with fewer others"
             )
         for key in keys:
-            self._call_ended(key, self._failure(error))
+            self._call_ended(key, CallOutcome.failure(error, self._clock()))
 
     def _retire(self, slot: _Slot) -> None:
         """Close a loop, so that further calls of its slot get a new one. The caller holds the lock."""
@@ -240,11 +240,7 @@ class SharedSlots:
         if isinstance(slot.loop, SharedLoop):
             # Return the unstarted calls. Their timeouts have not begun, so they would wait as long as the loop is blocked.
             for unstarted in slot.loop.withdraw():
-                self._call_ended(unstarted, self._failure(OrderReturned()))
-
-    def _failure(self, error: BaseException) -> CallOutcome:
-        now = self._clock()
-        return CallOutcome(None, error, now, now)
+                self._call_ended(unstarted, CallOutcome.failure(OrderReturned(), self._clock()))
 
     def _refusal(self) -> InvalidConfig:
         return InvalidConfig(

@@ -274,7 +274,8 @@ class WorkerRunner:
             if not needs_completion:
                 self.orders.remove(first.attempt)
                 raise
-            self._report(self._services.complete_unreported(work, self._failure(error)), work)
+            outcome = CallOutcome.failure(error, self._calls.clock())
+            self._report(self._services.complete_unreported(work, outcome), work)
 
     def _key_of(self, assigned_as: AttemptId) -> AttemptId:
         """Return the key of the work for one of the masters' batches, or 0 if it has ended."""
@@ -294,10 +295,6 @@ class WorkerRunner:
         batch = self._batches.get(key)
         if batch and batch.work.is_wanted and batch.work.follows == ahead:
             self._return_unstarted(batch.work)
-
-    def _failure(self, error: Exception) -> CallOutcome:
-        now = self._calls.clock()
-        return CallOutcome(None, error, now, now)
 
     def _admit(self, threads: ThreadRunner, work: Work, call: BoundCall, ended: Done) -> None:
         """Start a call on a thread when the gate allows it, unless the pool takes its work first."""
@@ -342,7 +339,7 @@ class WorkerRunner:
                     self._batches[work.key] = batch
                     _launch(batch, end_and_leave)
         except Exception as error:
-            end_and_leave(work.key, self._failure(error))
+            end_and_leave(work.key, CallOutcome.failure(error, self._calls.clock()))
 
     def _withdraw(self, work: Work) -> bool:
         """Take work back from its runner, or return False if it has started."""
