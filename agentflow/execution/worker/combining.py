@@ -20,99 +20,94 @@ from agentflow.core.scheduling.map_items import is_stored, items_of
 from agentflow.errors import ObjectLost
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.worker.cached_results import is_cached
-from agentflow.execution.worker.call_arguments import InputsLost, MakeMissing, inputs_lost
-from agentflow.execution.worker.call_tables import CallTables
+from agentflow.execution.worker.call_arguments import ArgumentBinder, InputsLost, inputs_lost
 from agentflow.execution.worker.completions import Unstored
 from agentflow.ids import AttemptId, TaskId
-from agentflow.objects.base import ObjectStore
 from agentflow.objects.engine_values import Part, joined
 from agentflow.objects.lending import StoredValue, combine
 from agentflow.serialization.sent_classes import reading_inputs
 
 
-class Combiner:
-    """Executes those orders on the results in a store. It has no state of its own, so all threads share it."""
+def combine_results(binder: ArgumentBinder, order: Order, table: CallTable) -> Any:
+    """Execute such an order on the results in the binder's store, and return its result."""
+    with reading_inputs(table.classes):
+        match order.kind:
+            case TaskKind.EXPAND:
+                return _expand(binder, order, table)
+            case TaskKind.GATHER:
+                return _gather(binder, order)
+            case TaskKind.JOIN:
+                return _join(binder, order, table)
+            case TaskKind.OPTIONAL_GATHER:
+                try:
+                    return _gather(binder, order)
+                except InputsLost:
+                    return Unstored(0)  # no task reads this list, so its items are not recomputed
+    assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
+    return None
 
-    def __init__(self, objects: ObjectStore, tables: CallTables, make_missing: MakeMissing) -> None:
-        self._objects = objects
-        self._tables = tables
-        self._make_missing = make_missing
 
-    def perform(self, order: Order, table: CallTable) -> Any:
-        """Execute an order, and return its result."""
-        with reading_inputs(table.classes):
-            match order.kind:
-                case TaskKind.EXPAND:
-                    return self._expand(order, table)
-                case TaskKind.GATHER:
-                    return self._gather(order)
-                case TaskKind.JOIN:
-                    return self._join(order, table)
-                case TaskKind.OPTIONAL_GATHER:
-                    try:
-                        return self._gather(order)
-                    except InputsLost:
-                        return Unstored(0)  # no task reads this list, so its items are not recomputed
-        assert order.kind is TaskKind.STREAMED_EXPAND, "no worker sees other kinds"
-        return None
-
-    def _expand(self, order: Order, table: CallTable) -> Part:
-        """Return the items of the result that a dynamic map goes over."""
-        call = table.calls[order.call]
-        assert call is not None, "an expander has the call of its map"
-        name = call.args[0].id
-        position = table.position[name]
-        attempt = dict(order.inputs).get(position)
-        if attempt is None:
-            source = StoredValue(self._make_missing(order, name, position))
+def _expand(binder: ArgumentBinder, order: Order, table: CallTable) -> Part:
+    """Return the items of the result that a dynamic map goes over."""
+    call = table.calls[order.call]
+    assert call is not None, "an expander has the call of its map"
+    name = call.args[0].id
+    position = table.position[name]
+    attempt = dict(order.inputs).get(position)
+    if attempt is None:
+        source = StoredValue(binder.make_missing(order, name, position))
+    else:
+        part = _part(binder, order, position, attempt)
+        if isinstance(part, StoredValue):
+            source = part
+        elif part.length is not None:  # each item can be read from the engine
+            return part
         else:
-            part = self._part(order, position, attempt)
-            if isinstance(part, StoredValue):
-                source = part
-            elif part.length is not None:  # each item can be read from the engine
-                return part
-            else:
-                source = self._value(order, position, attempt)
-        # Iterating exhausts an iterator and may modify another object, which other tasks may also read. Use a
-        # copy then.
-        is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
-        return combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
+            source = _value(binder, order, position, attempt)
+    # Iterating exhausts an iterator and may modify another object, which other tasks may also read. Use a
+    # copy then.
+    is_unaffected = is_stored(source.value) and not isinstance(source.value, Iterator)
+    return combine([source], lambda _: items_of(source.value if is_unaffected else source.lend()))
 
-    def _gather(self, order: Order) -> Part:
-        """Return the list of the results of a map's items, in their order."""
-        made_by = dict(order.inputs[1:])  # the first input is the list of the items
-        return joined([self._part(order, task, made_by[task]) for task in sorted(made_by)], list)
 
-    def _join(self, order: Order, table: CallTable) -> Part:
-        """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
-        made_by = dict(order.inputs)
+def _gather(binder: ArgumentBinder, order: Order) -> Part:
+    """Return the list of the results of a map's items, in their order."""
+    made_by = dict(order.inputs[1:])  # the first input is the list of the items
+    return joined([_part(binder, order, task, made_by[task]) for task in sorted(made_by)], list)
 
-        def value_of(name: TaskId) -> Part:
-            position = table.position[name]
-            return self._part(order, position, made_by[position])
 
-        # A final map has a list of tasks.
-        ends = [
-            joined(map(value_of, end), list) if isinstance(end, list) else value_of(end)
-            for end in table.ends.values()
-        ]
-        if len(ends) == 1:
-            (end,) = ends
-            # A value that was read from a file or the cache is for one reader. `combine` gives each reader a copy.
-            return combine([end], itemgetter(0)) if isinstance(end, StoredValue) else end
-        names = list(table.ends)
-        return joined(ends, lambda values: dict(zip(names, values, strict=True)) or None)
+def _join(binder: ArgumentBinder, order: Order, table: CallTable) -> Part:
+    """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
+    made_by = dict(order.inputs)
 
-    def _part(self, order: Order, task: int, attempt: AttemptId) -> Part:
-        """Return a result that will be stored again under another key. One that is on an engine stays there."""
-        on_engine = self._objects.on_engine(("value", attempt))
-        if on_engine is None or on_engine.is_lost:
-            return self._value(order, task, attempt)
-        return on_engine
+    def value_of(name: TaskId) -> Part:
+        position = table.position[name]
+        return _part(binder, order, position, made_by[position])
 
-    def _value(self, order: Order, task: int, attempt: AttemptId) -> StoredValue:
-        try:
-            kept = self._objects.kept(("value", attempt))
-            return self._tables.loader.load(kept.value, attempt) if is_cached(kept.value) else kept
-        except ObjectLost:
-            raise inputs_lost(self._objects, order, task) from None
+    # A final map has a list of tasks.
+    ends = [
+        joined(map(value_of, end), list) if isinstance(end, list) else value_of(end)
+        for end in table.ends.values()
+    ]
+    if len(ends) == 1:
+        (end,) = ends
+        # A value that was read from a file or the cache is for one reader. `combine` gives each reader a copy.
+        return combine([end], itemgetter(0)) if isinstance(end, StoredValue) else end
+    names = list(table.ends)
+    return joined(ends, lambda values: dict(zip(names, values, strict=True)) or None)
+
+
+def _part(binder: ArgumentBinder, order: Order, task: int, attempt: AttemptId) -> Part:
+    """Return a result that will be stored again under another key. One that is on an engine stays there."""
+    on_engine = binder.objects.on_engine(("value", attempt))
+    if on_engine is None or on_engine.is_lost:
+        return _value(binder, order, task, attempt)
+    return on_engine
+
+
+def _value(binder: ArgumentBinder, order: Order, task: int, attempt: AttemptId) -> StoredValue:
+    try:
+        kept = binder.objects.kept(("value", attempt))
+        return binder.loader.load(kept.value, attempt) if is_cached(kept.value) else kept
+    except ObjectLost:
+        raise inputs_lost(binder.objects, order, task) from None
