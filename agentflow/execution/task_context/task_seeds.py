@@ -206,7 +206,8 @@ def _watch_new_generators(call: RunningCall) -> None:
 def _warn_if_unseeded(original: Any, args: tuple[Any, ...], _kwargs: dict[str, Any]) -> Any:
     """Observe the entropy, and never replace it, because `secrets` takes it from the same function."""
     call = call_here() if args[1:] == (NUMPY_SEED_BITS,) else None
-    if call and (output := call.seeded_output) and is_unseeded_generator(stack := caller()):
+    # Unless this frame is skipped, it counts as a library's, and the hooked function is taken for its caller.
+    if call and (output := call.seeded_output) and is_unseeded_generator(stack := caller(skipped=1)):
         call.seeded_output = None
         text = (
             f"{name_of(call.call.func)}() makes a NumPy generator without a seed, so task_seed= does not make its "
