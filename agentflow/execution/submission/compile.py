@@ -20,6 +20,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import replace
 
 from agentflow._util.text import shorten
 from agentflow.core.control.commands import Cap, Grown, Joint, Rate, RetryDelay, Share, SubmitRun, TaskOptions
@@ -39,7 +40,6 @@ from agentflow.errors import InvalidConfig, NoSuchTask, TimedOut
 from agentflow.execution.reach.search import Search
 from agentflow.execution.snapshots.call_constants import constants_in
 from agentflow.execution.submission.arguments import snapshot_calls, store_unpickled_calls
-from agentflow.execution.submission.joint_options import with_joints
 from agentflow.execution.submission.lost_writes import refuse_lost_writes
 from agentflow.execution.submission.marks import CodeMarks
 from agentflow.execution.submission.shared_generators import (
@@ -257,27 +257,10 @@ class CallTable:
             calls = by_columns(list, Call, *zip(*map(msgspec.structs.astuple, calls), strict=True))
         about = pack_flow(*self.about) if isinstance(self.about, tuple) else self.about
         parts = calls, self.position, self.retry_on, self.ends, tuple(self.lent), about
-        lookups = [self.cache, self.reused, self.hints]
-        while lookups and lookups[-1] is None:
-            lookups.pop()
-        rest = (self.traceparent, self.settings, *lookups)
+        rest = self.traceparent, self.settings, self.cache, self.reused, self.hints
         if self.code:
             return _read_table_with_code, (self.code, *parts, *rest)
-        settings = self.settings
-        has_levels = settings.log_levels != CallerSettings().log_levels
-        has_settings = settings.values or settings.rc_params or settings.initializer or settings.seeds
-        if (
-            has_settings
-            or settings.shared_draws
-            or has_levels
-            or settings.interpreter
-            or settings.changed_variables
-            or settings.cleared
-            or lookups
-        ):
-            return _read_table, (*parts, *rest)
-        # Omit trailing arguments that have their defaults, since earlier releases do not accept them.
-        return _read_table, (*parts, self.traceparent) if self.traceparent else parts
+        return _read_table, (*parts, *rest)
 
 
 def _read_table_with_code(code: bytes, *parts: Any) -> CallTable:
@@ -300,6 +283,7 @@ def _read_table(
     reused: Any = None,
     hints: Any = None,
 ) -> CallTable:
+    """Rebuild a table. Those that earlier releases have stored may lack the arguments with defaults."""
     table = CallTable(calls, position, retry_on, ends, store_unpickled_calls(calls, changeable), is_copy=True)
     table.about, table.traceparent, table.cache, table.reused = about, traceparent, cache, reused
     table.settings, table.classes, table.hints = settings or table.settings, classes_in_use(), hints
@@ -464,7 +448,7 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
         uncached=tuple(at for at, node in nodes.items() if not node.cache and ids[at] not in flow.expansions),
     )
     if batch_sizes_in(flow):
-        graph = with_joints(graph, _joint_maps(flow, position), calls)
+        graph = _with_joints(graph, _joint_maps(flow, position), calls)
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
@@ -489,6 +473,37 @@ def _joint_maps(flow: Workflow, position: Mapping[TaskId, int]) -> dict[Joint, S
         tasks = item_ids(handle) if handle.static else [expander_id(stem)]
         found[Joint(stem, size)] = [position[task] for task in tasks]
     return found
+
+
+def _with_joints(graph: Grown, maps: Mapping[Joint, Sequence[int]], calls: Sequence[Call | None]) -> Grown:
+    """Tell the masters which tasks may share a call, by a `Joint` in their options. A dynamic map has that of its expander."""
+    may_wait = _has_only_earlier_dependencies(graph)
+    numbers = graph.option_of or (0,) * len(graph.ids)
+    options = [graph.options[number] for number in numbers]
+    for joint, positions in maps.items():
+        first = calls[positions[0]] if positions else None
+        if first is None:  # the map has no items
+            continue
+        # Halving repeats calls without `retries=` too, so it has to obey a `Retry-After`.
+        function = function_name(first.fn)
+        needs = [need for at in positions for need in graph.dependencies[at]]
+        if needs and may_wait and max(needs) < min(positions):
+            joint = replace(joint, waits_to_fill=True)
+        joined = {
+            number: replace(graph.options[number], joint=joint, function=function)
+            for number in {numbers[at] for at in positions}
+        }
+        for at in positions:
+            options[at] = joined[numbers[at]]
+    distinct = {id(each): each for each in options or graph.options}
+    position_of = {key: at for at, key in enumerate(distinct)}
+    option_of = tuple([position_of[id(each)] for each in options]) if len(distinct) > 1 else ()
+    return replace(graph, options=tuple(distinct.values()), option_of=option_of)
+
+
+def _has_only_earlier_dependencies(graph: Grown) -> bool:
+    """Return whether no `after=` names a later task. Otherwise one row may depend on another, which must not wait for it."""
+    return all(max(needs) < at for at, needs in enumerate(graph.dependencies) if needs)
 
 
 def function_numbers(calls: Sequence[Call | None]) -> tuple[int, ...]:
@@ -634,7 +649,7 @@ def compile_growth(
     )
     submission = Submission(EarlierRuns(), is_cached=is_cached and not table.settings.seeds)
     table.settings = table.settings._replace(shared_draws=shared_draws(arguments, variables, submission))
-    return msgspec.structs.replace(graph, order=_ranks(graph)), table
+    return replace(graph, order=_ranks(graph)), table
 
 
 def _with_seeds(settings: CallerSettings, flow: Workflow, table: CallTable) -> CallerSettings:
