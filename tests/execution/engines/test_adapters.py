@@ -61,10 +61,12 @@ def nothing_left_behind(watched):
         yield
 
 
-@pytest.fixture(autouse=True)
-def lingering(monkeypatch):
-    """The unreferenced runs of one test are not fetched during another."""
-    monkeypatch.setattr(engine_leftovers, "LINGER_SECS", 3600.0)
+@pytest.fixture(autouse=True, scope="module")
+def lingering():
+    """The unreferenced runs of one test are not fetched during another, even if they are collected between the two."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(engine_leftovers, "LINGER_SECS", 3600.0)
+        yield
 
 
 @pytest.fixture(scope="module", params=["dask", pytest.param("ray", marks=pytest.mark.slow)])
