@@ -28,8 +28,8 @@ transport.codec transport.tcp user_files
 ONLY_IN_PROGRAM = """
 backends cluster core.control.plane core.control.runs core.nodes.worker core.raft objects.memory observe storage transport
 """.split()  # noqa: SIM905
-PROGRAM_MODULES = 500
-WORKER_MODULES = 285
+PROGRAM_MODULES = 480
+WORKER_MODULES = 260
 """Limits for the modules of agentflow that a first map loads. Each costs it about half a millisecond."""
 FORBIDDEN = {
     "asyncio",
