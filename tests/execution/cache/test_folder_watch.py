@@ -317,6 +317,28 @@ def test_a_known_native_reader_that_was_seen_to_open_nothing_is_not_stored(book)
         cluster.submit(book.restart(source)["task"], 1).result(timeout=SOON)
 
 
+@pytest.mark.parametrize("has_cache", [True, False])
+@pytest.mark.parametrize(
+    ("before", "reader"),
+    [
+        ("import io", "io.FileIO"),
+        ("from io import FileIO as Raw", "Raw"),
+        ("import io\nclass Raw(io.FileIO): pass", "Raw"),
+    ],
+)
+def test_a_change_of_a_file_that_fileio_has_read_is_seen(book, has_cache, before, reader):
+    source = f"{before}\ndef task(n):\n  called('x')\n  with {reader}(f'data/{{n}}.dat') as file: return int(file.read())"
+    with book.cluster(max_tasks=1, cache=has_cache and book.cache) as cluster:
+        observing(cluster)
+        run, found = None, []
+        for x in (1, None, 2):
+            if x:
+                write_data(x)
+            run = cluster.submit(book.restart(source)["task"], 7, reuse=None if has_cache else run)
+            found.append((run.result(timeout=SOON), bool(book.calls())))
+    assert found == [(1, True), (1, False), (2, True)]
+
+
 def test_a_file_that_one_call_opens_in_python_and_another_natively_counts_for_both(book):
     write_data(1)
     names = book.restart(f"""{NATIVE}

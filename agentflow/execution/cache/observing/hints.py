@@ -45,6 +45,7 @@ _TRANSPARENT: Final = frozenset(
 _PATH_PIECE: Final = re.compile(r"(?!.*://)(?:\S*[/\\]\S*|[^\n]*\.[A-Za-z]\w{0,9})")
 
 _NATIVE_READERS: Final = {
+    "io": "FileIO",
     "cv2": "VideoCapture VideoWriter",
     "fiona": "open",
     "fitz": "open Document",
@@ -184,15 +185,18 @@ def _own_functions(hashed: CodeHash) -> list[FunctionType]:
 
 def hints_of_names(installed: Iterable[bytes], words: Collection[str] = ()) -> Hints:
     """Return the hints about some `ValueHash.installed`, given the other names in the code that uses them."""
-    packages = {module.partition(".")[0] for module, _ in map(parts_of_installed, installed)}
+    parts = list(map(parts_of_installed, installed))
+    packages = {module.partition(".")[0] for module, _ in parts}
+    names = {*words, *(name for _, name in parts)}  # the code may have imported one under another name
     readers = (
         f"{package}.{name}"
-        for package in sorted(packages & _NATIVE_READERS.keys())
-        for name in _NATIVE_READERS[package].split()
-        if name in words
+        for package, of_package in _NATIVE_READERS.items()
+        if package in packages or f"_{package}" in packages
+        for name in of_package.split()
+        if name in names
     )
     reader = next(readers, "")
-    return Hints(has_path=bool(reader), is_opaque=not packages <= _TRANSPARENT, reader=reader)
+    return Hints(has_path=bool(reader), is_opaque=bool(reader) or not packages <= _TRANSPARENT, reader=reader)
 
 
 def is_opaque(value: Any) -> bool:
