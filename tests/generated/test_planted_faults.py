@@ -51,7 +51,7 @@ FAULTS = {
     "mixed executions": "Drawn = lambda n, draws, real=Drawn: real(n, [('split', draws[0][1])])",
     "limit": "limit, both = 2, threading.Barrier(2)\nhook = lambda x: both.wait()",
     "wrong class": (
-        "import agentflow.cluster.runs.task_errors as module\n"
+        "import agentflow.serialization.own_type as module\n"
         "real, module.with_own_type = module.with_own_type, lambda error, raised: error\n"
         "failure = outcome(cluster.submit(lambda: 1 / 0).result)\n"
         "module.with_own_type = real\n"

@@ -134,7 +134,7 @@ def read_only_there(process):
 
 @pytest.mark.slow
 def test_a_value_that_only_workers_can_read_is_taken_over(at_home):
-    run = at_home.submit(OnlyThere).wait(SOON)
+    run = observing(at_home).submit(OnlyThere).wait(SOON)
     with pytest.raises(af.Unpicklable):
         run.result()
     again = at_home.submit(OnlyThere, reuse=run).wait(SOON)
