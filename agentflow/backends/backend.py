@@ -12,6 +12,7 @@ from agentflow.backends.started import Started
 from agentflow.backends.telemetry import NO_TELEMETRY, Telemetry
 from agentflow.core.control.commands import ClientCommand, SubmitRun, TaskOptions, TaskWarning
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import Rules
 from agentflow.core.nodes.master import Master
 from agentflow.core.record import Record
 from agentflow.core.scheduling import Workflow
@@ -273,6 +274,10 @@ class Backend(BackendView, Protocol):
     def place(self, run: SubmitRun, table: CallTable, search: Search) -> None:
         """Decide where the calls of a submission run, or raise if their `executor=` cannot be honoured."""
         return
+
+    def rules_for(self, run: SubmitRun, table: CallTable) -> Rules:
+        """Return the rules by which the masters should batch the calls of a submission, after `place`."""
+        return run.rules
 
     def renew_placements(self, table: CallTable) -> None:
         """Have calls that run again use their functions and globals as they are now."""

@@ -436,9 +436,7 @@ class RunManager:
 
             check_handles(self.backend, command, table)
         self.backend.place(command, table, search)
-        if not table.placements:
-            return command
-        return msgspec.structs.replace(command, rules=table.placements.rules_for(command))
+        return msgspec.structs.replace(command, rules=self.backend.rules_for(command, table))
 
     # --- Submitting: warning --------------------------------------------------------------------------------
 

@@ -46,12 +46,11 @@ if TYPE_CHECKING:
     from agentflow.execution.module_variables.offering import Offered
     from agentflow.execution.snapshots.thread_copies import ThreadCopies
 
-PROCESS_BATCH_GROWTH: Final = 64
-LONGEST_BATCH_SECS: Final = 1.0
-"""`Rules.growth` and `Rules.longest_secs` for processes, where a batch costs more to start than on a thread.
+MAP_BATCH_GROWTH: Final = 256
+"""`Rules.growth` for independent calls: a batch has at most this many tasks for each call that has been measured."""
 
-A batch has at most `growth` tasks for each call that has been measured, and a batch of a map may last `longest_secs`.
-"""
+LONGEST_BATCH_SECS: Final = 1.0
+"""`Rules.longest_secs` for processes, where a batch costs more to start than on a thread."""
 
 SMALL_ARGUMENT_BYTES: Final = 16 * 1024
 """Calls with larger arguments get no long batches, because a process holds all arguments of a batch at once."""
@@ -299,7 +298,7 @@ class Placements:
         return [offered for placement in self.of(orders) if (offered := placement.offered)]
 
     def rules_for(self, run: SubmitRun) -> Rules:
-        """Return the rules by which the masters should batch the calls. The run's own rules suit threads."""
+        """Return the rules by which the masters should batch the calls, if some of them may leave the threads."""
         if len({placement.batch_key for placement in self.own}) > 1:
             return replace(run.rules, mixes_functions=False)
         placement = self.own[0]
@@ -308,7 +307,7 @@ class Placements:
         if not may_use_processes or any(run.dependencies):
             return run.rules
         # Independent calls in processes get larger batches, which are divided among the cores instead of the slots.
-        rules = replace(run.rules, growth=PROCESS_BATCH_GROWTH, cores=self.cores)
+        rules = replace(run.rules, growth=MAP_BATCH_GROWTH, cores=self.cores)
         if placement.asked:
             # After `trusted_count` measured calls, the masters batch even if that leaves slots idle. One is enough here,
             # because the pool has fewer processes than the workers have slots.
@@ -336,3 +335,17 @@ class Placements:
         """Free the snapshots, because the run has ended."""
         for placement in self.of_run:
             placement.drop_snapshot()
+
+
+def rules_on_threads(run: SubmitRun, *, cores: int, slots: int) -> Rules:
+    """Return the rules by which the masters should batch calls that all run on this process's threads.
+
+    Most slots serve only calls that wait. Independent calls that compute are divided among the cores, in few batches.
+    """
+    # With fewer slots there is little to gain, and each would be given a second batch; see `queue.next_batches`.
+    has_spare_slots = slots >= 2 * cores
+    if any(run.dependencies) or not has_spare_slots:
+        return run.rules
+    # So many of the first calls report together if all of them compute; see `admission.first_reports`.
+    trusted_count = min(run.rules.trusted_count, slots - cores)
+    return replace(run.rules, growth=MAP_BATCH_GROWTH, cores=cores, trusted_count=trusted_count)

@@ -82,7 +82,7 @@ class Placer:
         self._module_offers: ModuleOffers | None = None
         """It is made for the first program that imports modules of its own."""
         self._making_offers = threading.Lock()
-        self._cores = core_count()
+        self.cores = core_count()
         self._latest_files: list[TemporaryValue] = []
         """Keeps the latest snapshot's files alive, so that the next run need not write the same variables again."""
 
@@ -106,7 +106,7 @@ class Placer:
             return
         of_run: list[FunctionPlacement] = parent.of_run if parent else []
         of_run.extend(own)
-        table.placements = Placements(own, _by_position(own, len(table.calls)), self._cores, of_run)
+        table.placements = Placements(own, _by_position(own, len(table.calls)), self.cores, of_run)
 
     def renew(self, table: CallTable) -> None:
         """Repeat steps 3 and 4 before tasks run again, because the user may have corrected a global or a helper."""
@@ -318,7 +318,7 @@ class Placer:
 
     def _why_threads(self, code: Sequence[Any], options: TaskOptions) -> str:
         """Return why processes would not help calls that use these functions and classes, or "" if they might."""
-        if self._cores == 1:
+        if self.cores == 1:
             return "there is only one core"
         if not has_gil():
             return "this Python has no GIL"

@@ -41,11 +41,13 @@ def note_costs(run: RunState, function: int, totals: Totals) -> None:
     if cost is None:
         cost = run.costs[function] = Cost()
     weight = count / (count + min(cost.count, run.rules.remembered_calls))
+    mean_cpu_secs = (run.cpu_share or 0.0) * cost.secs
     cost.secs += weight * (secs / count - cost.secs)
     cost.bytes += weight * (size / count - cost.bytes)
-    if run.rules.cores and not run.functions and secs > 0:
-        share = run.cpu_share or 0.0
-        run.cpu_share = share + weight * (min(cpu_secs / secs, 1.0) - share)
+    if run.rules.cores and not run.functions and cost.secs > 0:
+        # A ratio of the means, so that brief calls between those that wait do not make the function seem to compute.
+        mean_cpu_secs += weight * (cpu_secs / count - mean_cpu_secs)
+        run.cpu_share = min(mean_cpu_secs / cost.secs, 1.0)
     cost.count += count
 
 
@@ -127,8 +129,11 @@ class BatchPlan:
         rules = run.rules
         # An estimate from few calls may be far too low, so it justifies neither a long batch nor idle slots.
         limit = min(rules.max_tasks, rules.growth * cost.count)
-        minimum_secs = rules.minimum_secs if cost.count >= rules.trusted_count else 0.0
-        share = math.ceil((self._lane.size + 1) / (rules.batches_per_slot * self._useful_slots()))
+        # The first calls to end are also the quickest, such as those whose answers were memoized. The others may wait.
+        is_trusted = cost.count >= rules.trusted_count
+        minimum_secs = rules.minimum_secs if is_trusted else 0.0
+        slots = self._useful_slots() if is_trusted else self._slots
+        share = math.ceil((self._lane.size + 1) / (rules.batches_per_slot * slots))
         has_one_option = len(run.options) - run.priority_variants == 1  # a lane has only one priority
         # In older logs, one lost task ends the fast path for its whole run.
         has_lost_task = first in run.deaths if rules.lost_tasks else bool(run.deaths)

@@ -234,3 +234,20 @@ def test_only_calls_that_fit_into_a_short_batch_get_a_long_one(bench, secs, size
 def test_a_snapshot_of_other_runs_has_no_cpu_share(bench):
     sizes_on_16_slots(bench, 0.002, 0.002)
     assert b"cpu_share" not in save(bench.plane)
+
+
+@pytest.mark.parametrize(
+    "reports",
+    [[[1e-5]], [[1e-5] * 8], [[0.02] * 8, *[[1e-5]] * 8]],
+    ids=["the first is quick", "half are quick", "the last are quick"],
+)
+def test_quick_calls_among_those_that_wait_do_not_put_a_map_into_few_slots(bench, reports):
+    bench.workers(slots=16, takes_batches=True)
+    ids = tuple(map(str, range(336)))
+    rules = Rules(growth=256, cores=2, minimum_secs=0.01)
+    bench.client(SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=rules))
+    attempts = iter([start.attempt for start in bench.take()])
+    for durations in reports:
+        ends = [Completion(next(attempts), Settlement.COMPLETED, 0.0, secs, 1e-5) for secs in durations]
+        bench.apply(Report("worker-1", 1, tuple(ends)))
+    assert 1 < max(bench.plane.workers["worker-1"].batches.values()) <= 10
