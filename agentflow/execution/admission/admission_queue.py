@@ -6,8 +6,8 @@ Whether a waiting batch starts is decided by the first of these rules that appli
 1. It waits if the process pool wants it to, because a process will take it; see `ThreadLimits`.
 2. It starts if it is *overdue*: no batch has started or ended for a long time; see `_count_overdue`.
 3. It waits if as many batches are running as fit into memory.
-4. It starts if fewer batches are awake than there are cores. Only one may be awake while short calls compete for the GIL,
-   or while one call of a model fills the cores; see `note_helped_call`.
+4. It starts if fewer batches are awake than there are cores. Fewer may be awake while short calls compete for the GIL, and
+   only one while one call of a model fills the cores; see `note_trial` and `note_helped_call`.
 5. It starts if it is exempt from rule 4, for example because it is urgent; see `_exempt_tickets`. Otherwise it waits.
 
 If several batches may start, `take_turn` chooses among them.
@@ -57,9 +57,9 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from agentflow.core.nodes.messages import Order
 from agentflow.ids import AttemptId, RunId
@@ -87,11 +87,14 @@ The first is cautious, because batches that are downloading now may all go on to
 """
 
 SHORT_SECS: Final = 0.02
-"""Only shorter calls run alone because of the GIL. A longer one may have a parallel phase that was not measured."""
+"""Only shorter calls get fewer threads because of the GIL. A longer one may have a parallel phase that was not measured."""
 
-ALONE_FACTOR: Final = 4
-MAX_ALONE_SECS: Final = 16.0
-"""Short calls run alone for this multiple of the time for which the GIL has limited them, up to this many seconds."""
+NARROW_FACTOR: Final = 4
+MAX_NARROW_SECS: Final = 16.0
+"""Short calls keep fewer threads for this multiple of the time for which the GIL has limited them, up to this many seconds."""
+
+CONCLUSIVE_SECS: Final = 0.5
+"""They do so for at least this long after a conclusive trial."""
 
 FILLED_SHARE: Final = 0.85
 """A call fills the cores if it keeps this share of them busy."""
@@ -104,6 +107,14 @@ does, and waits for a process. A batch that is not listed has no limit.
 """
 
 NO_THREAD_LIMITS: Final[ThreadLimits] = {}
+
+
+class Trial(NamedTuple):
+    """A measurement of whether several batches that were awake did no more work than one would."""
+
+    is_gil_bound: bool
+    is_conclusive: bool = False
+    """Whether they did far less, because their threads kept passing the GIL to each other."""
 
 
 @dataclass(eq=False, slots=True)
@@ -124,6 +135,11 @@ class Profile:
     function: object = None
     """Identifies the function, as `FunctionPlacement.function` does. If the function is unknown, its run does."""
 
+    @property
+    def is_short(self) -> bool:
+        """Whether its calls are known to take less than `SHORT_SECS`."""
+        return self.call_secs is not None and self.call_secs < SHORT_SECS
+
 
 @dataclass(eq=False, slots=True)
 class Ticket:
@@ -136,6 +152,10 @@ class Ticket:
     """When it joined the queue. `take_turn` may replace this by the time of another batch of its run."""
     adapts: bool = True
     """Whether the number of cores limits it. That is false if the user has chosen the number of its worker's slots."""
+    recall: Callable[[], None] = lambda: None
+    """Returns its unstarted calls to the masters. The gate calls this, without its lock."""
+    is_single_item: bool = False
+    """Whether it is one item of a run that is only a map, and has no `max_running=`. No other task waits for its report."""
     thread: int | None = None
     """The native id of its thread, once it has one."""
 
@@ -148,7 +168,7 @@ class AdmissionQueue:
     waiting, running : dict
         The tickets by their keys. A batch that the pool has taken is in neither.
     is_gil_bound : bool
-        The result of the latest `note_gil_trial`.
+        Whether the trials have found that the GIL keeps the batches from using all cores.
     """
 
     def __init__(self, cores: int) -> None:
@@ -165,8 +185,9 @@ class AdmissionQueue:
         self._progress_at = 0.0
         """When a batch last started or ended on a thread."""
         self._gil_bound_since = 0.0
-        self._alone_until = 0.0
-        """Until this time, short calls run one at a time."""
+        self._narrow_threads = cores
+        self._narrow_until = 0.0
+        """Until this time, only `_narrow_threads` batches of short calls may be awake."""
 
     def add(self, ticket: Ticket) -> None:
         """Add a waiting batch."""
@@ -264,9 +285,8 @@ class AdmissionQueue:
         profiles = self._running_counts()
         if any(profile.fills_cores for profile in profiles):
             return 1
-        durations = (profile.call_secs for profile in profiles)
-        are_short = all(secs is not None and secs < SHORT_SECS for secs in durations)
-        return 1 if are_short and now < self._alone_until else self._cores
+        is_narrow = now < self._narrow_until and all(profile.is_short for profile in profiles)
+        return self._narrow_threads if is_narrow else self._cores
 
     def _exempt_tickets(self) -> list[Ticket]:
         """Return the waiting batches that may start although no core is free (rule 5)."""
@@ -357,21 +377,47 @@ class AdmissionQueue:
         elif began_alone and not is_filled:
             profile.fills_cores = False
 
-    def note_gil_trial(self, now: float, *, is_gil_bound: bool) -> None:
-        """Record the result of a *trial*: a measurement of whether several batches did no more work than one would.
+    def note_trial(self, now: float, trial: Trial) -> list[Ticket]:
+        """Record a trial, and return the running batches that should give their threads up after their current calls.
 
-        One trial may be wrong, so the first that blames the GIL, say at 1 s, does not make calls run alone. If a second
-        agrees at 2 s, short calls run alone for 4 * 1 s, until 6 s. Then they get all cores again. If the next trial agrees
-        at 7 s, they run alone for 4 * 6 s, which is cut to `MAX_ALONE_SECS`. Trials cost time, so they become rarer.
+        Each trial that blames the GIL halves the number of threads for short calls, so it settles where the threads help, or
+        at one. A first trial may be wrong, however, and has no effect unless it is conclusive.
+
+        For example, trials on eight cores blame the GIL at 1 s and 2 s. Short calls then get four threads for 4 * 1 s, and
+        two if the next trial blames it too. At 6 s they get all cores again. If a trial agrees at 7 s, the threads are halved
+        for 4 * 6 s, which is cut to `MAX_NARROW_SECS`. Trials cost time, so they become rarer.
         """
-        is_confirmed = is_gil_bound and self.is_gil_bound
-        if not is_confirmed:
+        awake = self.awake()
+        max_awake = self._max_awake(now)
+        if not trial.is_gil_bound:
+            has_found_width = len(awake) <= max_awake < self._cores
+            if not has_found_width:
+                self.forget_trials()
+            return []
+        if not self.is_gil_bound:
+            self.is_gil_bound = True
             self._gil_bound_since = now
-        elif now < self._alone_until:  # only a trial on all cores may prolong that period
-            return
-        self.is_gil_bound = is_gil_bound
-        gil_bound_secs = now - self._gil_bound_since
-        self._alone_until = now + min(ALONE_FACTOR * gil_bound_secs, MAX_ALONE_SECS)
+            if not trial.is_conclusive:
+                return []
+        if now >= self._narrow_until:  # only a trial on all cores may prolong that period
+            secs = min(NARROW_FACTOR * (now - self._gil_bound_since), MAX_NARROW_SECS)
+            self._narrow_until = now + max(secs, CONCLUSIVE_SECS if trial.is_conclusive else 0.0)
+            self._narrow_threads = self._cores
+        self._narrow_threads = max(min(self._narrow_threads, len(awake)) // 2, 1)
+        # Batches that exceed an unchanged limit are exempt from it, and others would take their place at once.
+        is_limit_lower = self._max_awake(now) < max_awake
+        # The masters measure the calls again after a recall. Only thrashing costs more than that.
+        return self._surplus(awake, self._max_awake(now)) if is_limit_lower and trial.is_conclusive else []
+
+    def forget_trials(self) -> None:
+        """Give short calls all cores again."""
+        self.is_gil_bound = False
+        self._narrow_until = 0.0
+
+    def _surplus(self, awake: list[Ticket], max_awake: int) -> list[Ticket]:
+        """Return the batches beyond the first `max_awake`, except for the first of each function."""
+        firsts = {ticket.profile: ticket for ticket in reversed(awake)}.values()
+        return [ticket for ticket in awake[max_awake:] if ticket.adapts and ticket not in firsts]
 
     def bottlenecks(self, max_tasks: float) -> dict[RunId, str]:
         """Return what limits each run, for its status: "memory", "gil", "cores", or "" if most of its batches are asleep."""

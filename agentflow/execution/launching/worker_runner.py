@@ -299,9 +299,11 @@ class WorkerRunner:
     def _admit(self, threads: ThreadRunner, work: Work, call: BoundCall, ended: Done) -> None:
         """Start a call on a thread when the gate allows it, unless the pool takes its work first."""
         table = self._calls.table_in_memory(work.orders[0])
-        self._gate.start(self._worker, threads, work.orders, table, call, ended, self._offer(work, ended))
+        recall = functools.partial(self.recall, work.key)
+        offer = self._offer(work, ended, recall)
+        self._gate.start(self._worker, threads, work.orders, table, call, ended, recall, offer)
 
-    def _offer(self, work: Work, ended: Done) -> Offer | None:
+    def _offer(self, work: Work, ended: Done, recall: Callable[[], None]) -> Offer | None:
         if not any(
             placement.asked and placement.variables is Variables.COPIED for placement in work.placements
         ):
@@ -316,7 +318,7 @@ class WorkerRunner:
             follows=work.follows,
             input_bytes=self._calls.input_bytes(first),
             move=functools.partial(self._move, work, ended),
-            recall=functools.partial(self.recall, work.key),
+            recall=recall,
         )
 
     def _move(self, work: Work, ended: Done, process: ProcessRunner, ahead: AttemptId) -> None:
@@ -392,7 +394,7 @@ class WorkerRunner:
                 for attempt in attempts:
                     self.overdue.pop(attempt, None)
         if ends:
-            self._done(ends)
+            self._gate.report(work.key, functools.partial(self._done, ends))
 
     def _measure(self, completions: Sequence[Ended], work: Work) -> None:
         """Pass the times of ended calls to the gate, and record how long they have waited for a core."""

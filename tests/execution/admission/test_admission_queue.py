@@ -8,12 +8,14 @@ import pytest
 
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.admission.admission_queue import (
-    MAX_ALONE_SECS,
+    CONCLUSIVE_SECS,
+    MAX_NARROW_SECS,
     PATIENCE_SECS,
     SERIAL_PATIENCE_SECS,
     AdmissionQueue,
     Profile,
     Ticket,
+    Trial,
 )
 
 KEYS = itertools.count(100)
@@ -101,35 +103,89 @@ def test_a_function_that_stops_waiting_narrows_gradually():
     assert (counts[1], counts[-1]) == (16, 2)
 
 
-@on_any_machine
-def test_short_calls_run_alone_for_a_while_after_two_trials_blame_the_gil(cores):
+BOUND = Trial(is_gil_bound=True)
+THRASHING = Trial(is_gil_bound=True, is_conclusive=True)
+FREE = Trial(is_gil_bound=False)
+
+
+def count_after(queue, profile, trial, now):
+    """Record a trial, end the batches that it recalls, and count those that then run."""
+    for each in queue.note_trial(now, trial):
+        queue.remove(each.order.attempt, now)
+    return count_running(queue, profile, now)
+
+
+@pytest.mark.parametrize(("cores", "counts"), [(1, [1] * 5), (2, [2, 1, 1, 1, 1]), (8, [8, 4, 2, 1, 1])])
+def test_each_trial_that_blames_the_gil_halves_the_threads_of_short_calls_except_the_first(cores, counts):
     profile = Profile(call_secs=0.003)
     queue = queue_of(*batches(profile), cores=cores)
-    queue.note_gil_trial(1, is_gil_bound=True)
-    assert count_next(queue, profile, 1) == cores
-    for now in (10, 11):
-        queue.note_gil_trial(now, is_gil_bound=True)
-        assert count_next(queue, profile, now) == 1
+    queue.advance(0)
+    for now, count in zip((0.1, 0.5, 0.6, 0.7, 0.8), counts, strict=True):
+        assert queue.note_trial(now, BOUND) == []
+        assert count_next(queue, profile, now) == count
     assert queue.bottlenecks(math.inf) == {"run-1": "gil"}
-    assert count_next(queue, profile, 10 + MAX_ALONE_SECS) == cores
+    assert count_next(queue, profile, 1 + MAX_NARROW_SECS) == cores
+
+
+def test_one_conclusive_trial_is_enough_until_the_next_on_all_cores():
+    profile = Profile(call_secs=0.003)
+    queue = queue_of(*batches(profile), cores=2)
+    queue.advance(0)
+    assert count_after(queue, profile, THRASHING, 0.0) == 1
+    assert count_next(queue, profile, 0.9 * CONCLUSIVE_SECS) == 1
+    assert count_next(queue, profile, CONCLUSIVE_SECS) == 2
+    assert count_after(queue, profile, FREE, CONCLUSIVE_SECS) == 2
+    assert queue.bottlenecks(math.inf) == {"run-1": "cores"}
+
+
+def test_the_halving_stops_at_the_number_of_threads_that_help():
+    profile = Profile(call_secs=0.003)
+    queue = queue_of(*batches(profile), cores=16)
+    queue.advance(0)
+    trials = [THRASHING, THRASHING, FREE, FREE]
+    assert [count_after(queue, profile, trial, 0.1) for trial in trials] == [8, 4, 4, 4]
+    assert queue.bottlenecks(math.inf) == {"run-1": "gil"}
+
+
+def test_a_trial_recalls_neither_another_functions_only_batch_nor_one_in_a_chosen_slot():
+    first, second = Profile(call_secs=0.003), Profile(call_secs=0.003)
+    tickets = [*batches(first, 3), *batches(second, 1)]
+    tickets[1].adapts = False
+    queue = queue_of(*tickets, cores=4)
+    queue.advance(0)
+    assert queue.note_trial(0.1, THRASHING) == [tickets[2]]
+    assert queue.note_trial(0.2, THRASHING) == [tickets[2]]
+    assert queue.note_trial(0.3, THRASHING) == []
+
+
+def test_calls_that_begin_to_wait_get_more_threads_although_the_gil_was_blamed():
+    profile = Profile(call_secs=0.003)
+    queue = queue_of(*batches(profile, 17), cores=2)
+    queue.advance(0)
+    counts = [count_after(queue, profile, THRASHING, 0.0)]
+    for _ in range(4):
+        queue.note_sleepers({profile: counts[-1]}, 0.003)
+        counts.append(count_running(queue, profile))
+    assert counts == [1, 2, 4, 8, 16]
 
 
 @pytest.mark.parametrize(
-    ("call_secs", "trials"), [(0.2, [True, True]), (None, [True, True]), (0.003, [True, True, False, True])]
+    ("call_secs", "trials"), [(0.2, [True, True]), (None, [True, True]), (0.003, [True, False, True])]
 )
 def test_long_calls_and_those_whose_trials_disagree_keep_a_thread_per_core(call_secs, trials):
     profile = Profile(call_secs=call_secs)
     queue = queue_of(*batches(profile), cores=8)
     for now, is_gil_bound in enumerate(trials):
-        queue.note_gil_trial(now, is_gil_bound=is_gil_bound)
-    assert count_running(queue, profile, len(trials)) == 8
+        assert count_running(queue, profile, now / 10) == 8
+        assert queue.note_trial(now / 10, Trial(is_gil_bound)) == []
+    assert count_next(queue, profile, len(trials) / 10) == 8
 
 
 @pytest.mark.parametrize(("is_gil_bound", "secs"), [(True, SERIAL_PATIENCE_SECS), (False, PATIENCE_SECS)])
 def test_tasks_that_spin_until_all_have_started_get_to_start(is_gil_bound, secs):
     profile = Profile()
     queue = queue_of(*batches(profile, 16), cores=2)
-    queue.note_gil_trial(0, is_gil_bound=is_gil_bound)
+    queue.note_trial(0, Trial(is_gil_bound))
     assert [count_running(queue, profile, step * secs / 2) for step in range(7)] == [2, 2, 4, 4, 8, 8, 16]
 
 

@@ -1,8 +1,8 @@
-import threading
 import time
 
 import pytest
 
+from agentflow.execution.admission.admission_queue import Profile, Ticket, Trial
 from agentflow.execution.admission.meter import TRIAL_SECS, Meter, Usage
 
 
@@ -37,6 +37,37 @@ def test_little_cpu_time_alone_does_not_make_a_batch_light(usage, own_secs, batc
     assert usage.is_light(own_secs, batches) == is_light
 
 
+def batches(count, call_secs=0.001):
+    profile = Profile(call_secs=call_secs)
+    return [Ticket(None, profile, 0.0) for _ in range(count)]
+
+
+@pytest.mark.parametrize(
+    ("usage", "is_thrashing"),
+    [
+        pytest.param(Usage(0.01, 0.012, switches=340), True, id="tiny files"),
+        pytest.param(Usage(0.01, 0.011, switches=88), True, id="small tables"),
+        pytest.param(Usage(0.1, 0.101, switches=70), False, id="pure Python"),
+        pytest.param(Usage(0.1, 0.195, switches=150), False, id="NumPy"),
+        pytest.param(Usage(0.01, 0.003, switches=160), False, id="waits of 1 ms"),
+        pytest.param(Usage(0.003, 0.003, switches=20), False, id="a commit"),
+    ],
+)
+def test_only_many_switches_in_a_busy_process_are_thrashing(usage, is_thrashing):
+    assert usage.is_thrashing == is_thrashing
+
+
+@pytest.mark.parametrize(
+    ("call_secs", "are_same", "trial"),
+    [(0.001, True, Trial(True, is_conclusive=True)), (0.001, False, None), (None, True, None)],
+)
+def test_thrashing_ends_a_trial_only_within_two_batches_of_short_calls(call_secs, are_same, trial):
+    meter, awake = Meter(), batches(2, call_secs)
+    meter.usage = Usage(0.01, 0.012, switches=340)
+    assert meter.try_gil(awake) is None
+    assert meter.try_gil(awake if are_same else batches(2, call_secs)) == trial
+
+
 def test_a_trial_leaves_out_the_interval_in_which_a_batch_ran_alone(monkeypatch):
     monkeypatch.setattr("agentflow.execution.admission.meter.BUSY_SHARE", -1)  # never idle
     meter, has_verdict = Meter(), []
@@ -45,5 +76,5 @@ def test_a_trial_leaves_out_the_interval_in_which_a_batch_ran_alone(monkeypatch)
         while time.process_time() <= end:
             pass
         meter.count_sleepers({})
-        has_verdict.append(meter.try_gil([threading.get_native_id()] * count) is not None)
+        has_verdict.append(meter.try_gil(batches(count)) is not None)
     assert has_verdict == [False, False, True]
