@@ -102,10 +102,10 @@ class CopyLayout:
             return value.copy()
         # A copy creates no garbage, but its allocations would trigger collections that take longer than it does.
         with gc_paused():
-            if self._groups is None and self.is_tree:
-                self._groups = _groups_of_tree(context, [value])
             if self._groups is None:
-                copies, self._groups = _copy_new(context, [value])
+                copy_first = _copy_tree if self.is_tree else _copy_new
+                copies, self._groups = copy_first(context, [value])
+                context.memo[id(value)] = copies[0]
                 return copies[0]
             copied = SHALLOW_COPIERS[type(value)](value)
             context.memo[id(value)] = copied  # before copying the items, which may refer back to it
@@ -173,14 +173,18 @@ def _copy_new(context: Context, originals: list[Any]) -> tuple[list[Any], list[_
     return copies, groups
 
 
-def _groups_of_tree(context: Context, parents: list[Any]) -> list[_Group]:
-    """Return the groups at all levels within containers of one type, which share no mutable part."""
-    if type(parents[0]) is tuple:
-        parents = list(map(list, parents))
-    groups = _groups_in(context, parents)
+def _copy_tree(context: Context, originals: list[Any]) -> tuple[list[Any], list[_Group]]:
+    """Do what `_copy_new` does for containers that share no mutable part. That takes half the time without the memo."""
+    kind = type(originals[0])
+    copies = list(map(SHALLOW_COPIERS[kind], originals))
+    groups = _groups_in(context, copies)
     for group in groups:
-        group.inner = _groups_of_tree(context, group.read(parents))
-    return groups
+        items = group.read(copies)
+        copied_items, group.inner = _copy_tree(context, items)
+        if context.has_loose_items:
+            copied_items = list(map(context.memo.get, map(id, items), copied_items))
+        group.write(copies, copied_items)
+    return (list(map(tuple, copies)) if kind is tuple else copies), groups
 
 
 def _groups_in(context: Context, parents: list[Any]) -> list[_Group]:

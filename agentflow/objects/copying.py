@@ -26,8 +26,9 @@ import threading
 import types
 import uuid
 import weakref
-from collections import OrderedDict, defaultdict, deque
+from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
+from itertools import chain, repeat
 from operator import is_
 from typing import Any, Final, TypeAlias
 
@@ -146,6 +147,9 @@ class CopyContext:
         When storing: the ids of the copies that were reached more than once.
     has_loose_items : bool
         Whether an item of a stored value may be copied ahead of the value itself, as for a map over it.
+    trusts_trees : bool
+        Whether the parts of plain data that have only one reference stay out of the memo. That suits many separate values,
+        whose memo would have millions of entries.
 
     Examples
     --------
@@ -176,6 +180,7 @@ class CopyContext:
         self._is_opaque = False
         self.revisited: set[int] = set()
         self.has_loose_items = False
+        self.trusts_trees = False
         self._scan: PlainScan | None = None
         self._layouts: list[tuple[Any, CopyLayout]] = []
 
@@ -279,12 +284,32 @@ class CopyContext:
             self._scan = PlainScan(is_scalar)
         if not self._scan.is_plain(value):
             return None
-        layout = CopyLayout()
+        # An object's own hooks may give the rows of a table to a second container, which a scan does not see.
+        layout = CopyLayout(is_tree=self.trusts_trees and self._scan.was_tree and not self._is_inside)
         copied = layout(self, value)
         # A recorded layout puts the copy into the memo before its items, which a tuple does not allow.
         if self.hints is not None and type(value) is not tuple:
             self._layouts.append((copied, layout))
         return copied
+
+    def copy_instances(self, values: list[Any]) -> list[Any] | None:
+        """Copy distinct instances of one plain class with immutable attributes, in bulk. Otherwise return None."""
+        kind = type(values[0])
+        if set(map(type, values)) != {kind} or (_COPIERS.get(kind) or _find_copier(kind)) is not _attributes:
+            return None
+        ids = set(map(id, values))
+        is_any_known = not all(known.keys().isdisjoint(ids) for known in (self.memo, *self.known))
+        if len(ids) < len(values) or is_any_known:
+            return None
+        attributes = [each.__dict__.copy() for each in values]
+        kinds = map(type, chain.from_iterable(map(dict.values, attributes)))
+        if not (all(attributes) and NEVER_COPIED.issuperset(kinds)):
+            return None
+        copies = list(map(object.__new__, repeat(kind, len(values))))
+        for copied, own in zip(copies, attributes, strict=True):
+            copied.__dict__.update(own)
+        self.memo.update(zip(map(id, values), copies, strict=True))
+        return copies
 
     def is_known(self, value: Any) -> bool:
         """Return whether a value has a hint, or is marked as one that must not be copied."""
@@ -589,6 +614,9 @@ def _list(context: CopyContext, value: list[Any]) -> Any:
         and (copied := context.copy_plain(value))
     ):
         return copied
+    if len(value) >= HINT_FROM_ITEMS and (copied := context.copy_instances(value.copy())):
+        context.memo[id(value)] = copied
+        return copied
     copied = context.memo[id(value)] = []  # before copying the items, which may refer back to the list
     copy = context.copy
     copied.extend([copy(each) for each in value])
@@ -614,6 +642,15 @@ def _dict(context: CopyContext, value: dict[Any, Any]) -> Any:
 
 def _defaultdict(context: CopyContext, value: defaultdict[Any, Any]) -> Any:
     return (len(value) >= HINT_FROM_ITEMS and context.copy_plain(value)) or copy_object(context, value)
+
+
+def _counter(context: CopyContext, value: Counter[Any]) -> Any:
+    counts = dict(value)
+    if vars(value) or not has_immutable_items(counts):
+        return copy_object(context, value)
+    copied = context.memo[id(value)] = Counter(counts)
+    context.add_hint(copied, _shallow)
+    return copied
 
 
 def _tuple(context: CopyContext, value: tuple[Any, ...]) -> Any:
@@ -739,6 +776,7 @@ _COPIERS: Final[dict[type, Copier]] = {
     list: _list,
     dict: _dict,
     defaultdict: _defaultdict,
+    Counter: _counter,
     tuple: _tuple,
     set: _set,
     frozenset: _frozenset,

@@ -225,6 +225,7 @@ class ValueGroup:
         self.hints: CopyHints = {}
         self._copying = CopyContext(hints=self.hints)
         self._copying.one_shots = []
+        self._copying.trusts_trees = True
         self._long: list[int] = []
 
     def keep(self, value: Any) -> Any:
@@ -334,6 +335,9 @@ class RepeatedLoan(CopyContext):
             if parts is not None and all(self.copy(part) is part for part in parts):
                 return self.share(value)
         return super().copy(value)
+
+    def copy_instances(self, values: list[Any]) -> None:
+        """Return None, so that `copy` sees each instance, and shares the frozen ones."""
 
 
 def _parts_if_frozen(value: Any) -> Iterable[Any] | None:

@@ -196,6 +196,8 @@ def _spread(count: int) -> slice:
 
 def _reported(value: Any) -> int | None:
     """Return the size that an array, tensor, table or model reports, or None."""
+    if type(value) is getattr(sys.modules.get("numpy"), "ndarray", None):  # the commonest case
+        return int(value.nbytes)
     model: Any = getattr(sys.modules.get("torch.nn"), "Module", ())
     if issubclass(type(value), model):  # its weights lie too deep, and differ too much in size, for a sample
         weights = (*model.parameters(value), *model.buffers(value))

@@ -2,6 +2,7 @@
 
 import array
 import collections
+import dataclasses
 import io
 import pickle
 
@@ -11,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from agentflow.objects.lending import keep
+from agentflow.objects.lending import RepeatedLoan, keep
 
 
 def subclass(base, name=None, **members):
@@ -258,3 +259,51 @@ def test_a_tuple_subclass_that_contains_itself_is_copied_once():
     value = TUPLE([[]])
     value[0].append(value)
     check(value)
+
+
+@dataclasses.dataclass(frozen=True)
+class Reading:
+    sensor: str
+    value: object
+
+
+@pytest.mark.parametrize("odd", ["none", "twice", "elsewhere", "mutable", "subclass"])
+def test_a_long_list_of_instances_keeps_its_aliases_and_shares_nothing(odd):
+    readings = [Reading(str(n), n) for n in range(100)]
+    first = readings[0] if odd == "elsewhere" else None
+    if odd != "none":
+        others = {"twice": readings[3], "mutable": Reading("", [1]), "subclass": subclass(Reading)("", 1)}
+        readings[50] = others.get(odd, readings[50])
+    before, lent, after = keep([first, readings, readings[7]]).lend()
+    assert lent == readings
+    assert list(map(type, lent)) == list(map(type, readings))
+    assert set(map(id, lent)).isdisjoint(map(id, readings))
+    assert (lent[50] is lent[3], before is lent[0], after is lent[7]) == (
+        odd == "twice",
+        odd == "elsewhere",
+        True,
+    )
+    assert (lent[50].value is readings[50].value) == (odd != "mutable")
+
+
+def test_the_calls_of_a_chunk_share_a_long_list_of_frozen_instances():
+    loan, readings = RepeatedLoan(), [Reading(str(n), n) for n in range(100)]
+    kept = loan.keep_common(readings)
+    lent = loan.new_context().copy_all(kept)
+    assert list(map(id, lent)) == list(map(id, readings))
+
+
+@pytest.mark.parametrize("value", [2, [2]])
+@pytest.mark.parametrize("attributes", [{}, {"source": ["a"]}])
+def test_a_counter_keeps_its_order_and_attributes_and_shares_nothing_mutable(value, attributes):
+    counter = collections.Counter({"b": 1, ("a", "b"): value, "a": -1})
+    vars(counter).update(attributes)
+    kept = keep(counter)
+    kept.lend().clear()
+    lent = kept.lend()
+    assert (type(lent), list(lent.items()), vars(lent)) == (
+        collections.Counter,
+        list(counter.items()),
+        attributes,
+    )
+    assert (lent["a", "b"] is value) == (value == 2)

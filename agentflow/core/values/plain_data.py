@@ -28,7 +28,7 @@ MAX_LEVELS: Final = 50
 _MAX_INLINE: Final = 64
 """More attributes than CPython stores inside an instance."""
 
-_ONE_PARENT: Final = max(map(sys.getrefcount, [object()])) + 1
+ONE_PARENT: Final = max(map(sys.getrefcount, [object()])) + 1
 """The reference count that a scan sees for a container to which only its parent refers."""
 
 
@@ -46,6 +46,8 @@ class PlainScan:
     ----------
     shared : dict
         The containers within the plain values that have more than one reference, by `id`.
+    was_tree : bool
+        Whether the latest value had no such container.
 
     Examples
     --------
@@ -54,12 +56,13 @@ class PlainScan:
     (True, False)
     """
 
-    __slots__ = ("_containers", "_doubtful", "_is_scalar", "shared")
+    __slots__ = ("_containers", "_doubtful", "_is_scalar", "shared", "was_tree")
 
     def __init__(self, is_scalar: Callable[[type], bool], containers: frozenset[type] = CONTAINERS) -> None:
         self._is_scalar = is_scalar
         self._containers = containers
         self.shared: dict[int, Any] = {}
+        self.was_tree = False
         self._doubtful: dict[int, Any] = {}
         """The same for the values that were not plain."""
 
@@ -68,6 +71,7 @@ class PlainScan:
         seen: dict[int, Any] = {}
         is_plain = self._descend([_traversable(container)], seen)
         (self.shared if is_plain else self._doubtful).update(seen)
+        self.was_tree = not seen
         return is_plain
 
     def _descend(self, level: list[Any], seen: dict[int, Any]) -> bool:
@@ -82,12 +86,12 @@ class PlainScan:
             if nested != kinds:
                 level = [each for each in level if type(each) in nested]
             # A container with one reference cannot be reached twice, so most levels need no table of ids.
-            if max(map(sys.getrefcount, level)) > _ONE_PARENT:
+            if max(map(sys.getrefcount, level)) > ONE_PARENT:
                 counts = list(map(sys.getrefcount, level))
-                shared = {id(each): each for each, n in zip(level, counts, strict=True) if n > _ONE_PARENT}
+                shared = {id(each): each for each, n in zip(level, counts, strict=True) if n > ONE_PARENT}
                 if not self._doubtful.keys().isdisjoint(shared):
                     return False
-                level = [each for each, n in zip(level, counts, strict=True) if n <= _ONE_PARENT]
+                level = [each for each, n in zip(level, counts, strict=True) if n <= ONE_PARENT]
                 new = [each for at, each in shared.items() if at not in seen and at not in self.shared]
                 level += map(_traversable, new) if dict in nested and sys.version_info >= (3, 13) else new
                 seen.update(shared)
