@@ -8,6 +8,9 @@ each result.
 There are exceptions. A single number or string is its own snapshot. Built-in data is copied if it has a NaN, if it has a set
 and stays in this process, or if the latest sample has decided against pickles; see `ResultPickler`.
 
+Loading takes about as long as pickling. So a long pickle of flat data comes with the result itself, the *original*, if nothing
+else refers to that or to a mutable part of it. The first reader gets the original, and later ones load the pickle.
+
 Pickles have one drawback: each load creates all strings again, whereas copies share theirs. A million records would have a
 million copies of each key. So the *shared* objects stay outside the pickles: the strings that recur in the batch, and the
 function's constants, which the program may compare with `is`.
@@ -29,6 +32,8 @@ Numbers are always created again, which costs a reader about 24 bytes for each t
 
 from __future__ import annotations
 
+import contextlib
+import gc
 import io
 import pickle
 import re
@@ -39,6 +44,7 @@ from typing import Any, Final
 import msgspec
 
 from agentflow._util.system.garbage import gc_paused
+from agentflow.core.values.plain_data import ONE_PARENT
 from agentflow.core.values.references import other_references
 from agentflow.core.values.value_copies import ATOMS
 from agentflow.objects.copying import NEVER_COPIED, CopyContext
@@ -63,6 +69,9 @@ SPARE_BYTES: Final = 128
 SPARE_STRINGS: Final = 16
 """The most shared strings beyond those of the latest sample. Each adds to the time of every dump and load."""
 
+ORIGINAL_FROM_BYTES: Final = 1000
+"""A shorter pickle is loaded in less time than it takes to examine the original."""
+
 _PROTOCOL: Final = 4
 """The pickle protocol whose opcodes the patterns below look for."""
 
@@ -84,9 +93,14 @@ class SmallPickle(msgspec.Struct, frozen=True, gc=False):
 
     data: bytes
     shared: tuple[Any, ...]
+    original: list[Any] | None = None
+    """Holds the value itself, if at all, until one thread pops it."""
 
     def load(self) -> Any:
-        """Return a new copy of the value."""
+        """Return the value, or a copy of it, which nothing else refers to."""
+        if self.original:
+            with contextlib.suppress(IndexError):  # another thread was quicker
+                return self.original.pop()
         # Each `MEMOIZE_BUFFER` is two opcodes: take the next object from `buffers`, and append it to the memo.
         return pickle.loads(MEMOIZE_BUFFER * len(self.shared) + self.data, buffers=self.shared)
 
@@ -174,6 +188,12 @@ class ResultPickler:
             return small_copy(value)
         return SmallPickle(data, self._pickler.shared), len(data)
 
+    def with_original(self, snapshot: Any, box: list[Any]) -> Any:
+        """Return a snapshot from `take`, with its result `box[0]` if the first reader may have that."""
+        if type(snapshot) is SmallPickle and not self._is_sent and _is_private_and_flat(box):
+            return SmallPickle(snapshot.data, snapshot.shared, box)
+        return snapshot
+
     def _sample(self, value: Any) -> bytes:
         """Decide from a result whether to pickle it and the following ones. Return its pickle, or b"" if not."""
         self._sample_after = min(self._count**GAP_EXPONENT, self._count + MAX_GAP)
@@ -211,6 +231,23 @@ class ResultPickler:
         self._sampled_strings |= {id(each): each for each in strings}
         self._recurring_strings = [*recurring.values(), *shared_before[:SPARE_STRINGS]]
         self._pickler.share((*self._constants, *self._recurring_strings))
+
+
+def _is_private_and_flat(box: list[Any]) -> bool:
+    """Return whether the built-in data `box[0]` has no other references, and holds only scalars, or only flat dicts of its own.
+
+    The garbage collector would search any other data again and again, which costs more than loading it. Before Python 3.14
+    it does not track such dicts.
+    """
+    if other_references(box):
+        return False
+    items = gc.get_referents(box[0])
+    kinds = set(map(type, items))
+    if kinds <= ATOMS:
+        return True
+    if kinds != {dict} or any(map(gc.is_tracked, items)) or max(map(sys.getrefcount, items)) > ONE_PARENT:
+        return False
+    return ATOMS.issuperset(map(type, gc.get_referents(*items)))
 
 
 def _strings_and_size(value: Any, constants: Sequence[Any]) -> tuple[list[str | bytes], int]:

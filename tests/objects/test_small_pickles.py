@@ -2,6 +2,7 @@
 
 import copy
 import datetime
+import gc
 import math
 import pickle
 import random
@@ -12,6 +13,7 @@ import pytest
 
 import agentflow as af
 from agentflow.objects import MemoryStore, SharedFiles
+from agentflow.objects.memory_limit import MemoryLimit
 from agentflow.objects.small_pickles import ResultPickler, SmallPickle, copies_of
 from agentflow.objects.small_results import small_copy
 from agentflow.objects.temporary_values import TemporaryValue
@@ -123,3 +125,82 @@ def test_long_pickles_are_spilled_past_the_memory_limit():
         store = run._progress.backend.calls.objects
         kinds = [type(store.stored(("value", each))) for each in run.values_made().values()]
     assert kinds.count(TemporaryValue) > 50
+
+
+def flat_records(count=200):
+    return [{"number": n, "name": f"row {n}"} for n in range(count)]
+
+
+def with_original(box, *, is_sent=False):
+    pickler = ResultPickler(is_sent=is_sent)
+    return pickler.with_original(pickler.take(box[0])[0], box)
+
+
+KEEPS_RECORDS = not gc.is_tracked({"number": 1})
+
+
+@pytest.mark.parametrize(
+    ("make", "is_kept"),
+    [
+        (flat_records, KEEPS_RECORDS),
+        (lambda: [n + 0.5 for n in range(200)], True),
+        (lambda: {n: -n for n in range(200)}, True),
+        (lambda: [{"tags": [n]} for n in range(200)], False),
+    ],
+)
+def test_the_first_reader_gets_a_flat_result_itself_and_its_edits_reach_no_other(make, is_kept):
+    snapshot = with_original([make()])
+    originals = list(map(id, snapshot.original or ()))
+    first = snapshot.load()
+    assert originals == [id(first)] * is_kept
+    assert first == make()
+    first.clear()
+    assert snapshot.load() == make()
+
+
+@pytest.mark.parametrize(
+    "share",
+    [
+        pytest.param(lambda rows: rows, id="the list"),
+        pytest.param(lambda rows: rows[77], id="a record"),
+        pytest.param(lambda rows: rows[77].items(), id="a view of a record"),
+        pytest.param(lambda rows: rows[77].setdefault("tags", []), id="a list in a record"),
+        pytest.param(lambda rows: rows.append(rows[77]), id="a record twice"),
+    ],
+)
+def test_a_result_that_something_else_reaches_is_only_pickled(share):
+    box = [flat_records()]
+    _held = share(box[0])
+    assert not with_original(box).original
+
+
+def test_a_result_that_leaves_the_process_is_only_pickled():
+    assert not with_original([[n + 0.5 for n in range(200)]], is_sent=True).original
+
+
+def test_a_map_gives_out_originals_only_of_results_that_its_function_has_let_go():
+    reused, addresses = [0.5] * 200, {}
+
+    def fill(n):
+        values = reused if n % 2 else [0.5] * 200
+        values[0], addresses[n] = n, id(values)
+        return values
+
+    with af.Cluster(masters=1, workers=1, max_tasks=1) as cluster:
+        run = cluster.map(fill, range(100))
+        first = run.result()
+        assert sum(id(first[n]) == addresses[n] for n in range(0, 100, 2)) > 40
+        assert [values[0] for values in first] == list(range(100))
+        for values in first:
+            values.clear()
+        assert run.result() == [[n] + [0.5] * 199 for n in range(100)]
+
+
+def test_originals_stay_within_their_share_of_the_memory_limit():
+    store, snapshots = MemoryStore(MemoryLimit("10 MB")), []
+    for attempt in range(100):
+        snapshots.append(snapshot := with_original([[n + 0.5 for n in range(200)]]))
+        assert store.put_small([attempt], [snapshot], [len(snapshot.data)])
+    assert 10 < sum(bool(snapshot.original) for snapshot in snapshots) < 20
+    assert store.get_small(range(100)) == [[n + 0.5 for n in range(200)]] * 100
+    store.close()
