@@ -34,6 +34,21 @@ def is_numpy_nan(value: Any) -> bool:
     return type(value) is float and value is getattr(sys.modules.get("numpy"), "nan", None)
 
 
+def is_string_dtype(value: Any) -> bool:
+    """Return whether a value is a `pd.StringDtype`, without importing pandas."""
+    return type(value).__name__ == "StringDtype" and type(value).__module__.startswith("pandas")
+
+
+def reduce_string_dtype(dtype: Any) -> tuple[Any, ...]:
+    """Reduce a `pd.StringDtype` so that its missing value does not make a second pickle necessary.
+
+    Nearly every table of pandas 3 has this type, if only for its labels. It replaces any NaN that it is given by `np.nan`,
+    so it gets the negative one, which has other bytes.
+    """
+    make, arguments, *rest = dtype.__reduce_ex__(5)
+    return make, tuple(-each if is_numpy_nan(each) else each for each in arguments), *rest
+
+
 def plain_dumps(value: Any, /, *, buffer_callback: BufferCallback | None = None) -> bytes:
     """Pickle a value with the standard pickler and protocol 5.
 
@@ -43,7 +58,7 @@ def plain_dumps(value: Any, /, *, buffer_callback: BufferCallback | None = None)
     >>> [each is np.nan for each in pickle.loads(plain_dumps([np.nan, float("nan")]))]
     [True, False]
     """
-    if buffer_callback is None and _ANY_NAN not in (data := pickle.dumps(value, protocol=5)):
+    if buffer_callback is None and not _may_have_nan(data := pickle.dumps(value, protocol=5)):
         return data  # this takes a fraction of the time for a small value
     return dump_all(plain_pickler, [value], buffer_callback)[0]
 
@@ -79,7 +94,7 @@ def dump_all(
             return are_in_band[-1]
 
         pickles = _dump_all(new_pickler, values, decide, None)
-        if not any(_ANY_NAN in data for data in pickles):
+        if not any(map(_may_have_nan, pickles)):
             return pickles
         pickles.clear()
         decisions = iter(are_in_band)
@@ -87,6 +102,12 @@ def dump_all(
             new_pickler, values, lambda _: next(decisions), lambda obj: _ID if obj is nan else None
         )
     return [data.replace(_BY_ID, _BY_NAME) for data in pickles]
+
+
+def _may_have_nan(data: bytes) -> bool:
+    # The search for the first bytes is several times as fast, since the others are zeros, which arrays are full of.
+    at = data.find(_ANY_NAN[:3])
+    return at >= 0 and data.find(_ANY_NAN, at) >= 0
 
 
 def _dump_all(

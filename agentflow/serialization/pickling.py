@@ -14,10 +14,11 @@ import functools
 import hashlib
 import io
 import linecache
+import operator
 import pickle
 import sys
 import types
-from collections import ChainMap
+import weakref
 from collections.abc import Callable
 from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
@@ -26,6 +27,7 @@ from typing import Any, Protocol, TypeAlias, TypeVar, cast
 from agentflow._util.context_variables import setting
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
+from agentflow.core.values.value_copies import library_of
 from agentflow.introspection.bytecode import string_literals
 from agentflow.introspection.cells import cell_lines, is_ipythons_open, register_cell
 from agentflow.introspection.global_generators import (
@@ -43,7 +45,7 @@ from agentflow.serialization.constants import NO_CONSTANTS, Constants
 from agentflow.serialization.documents import Documents, is_attribute_view, is_pickled_as_position
 from agentflow.serialization.memo_tokens import memo_token
 from agentflow.serialization.numpy_nan import BufferCallback as BufferCallback
-from agentflow.serialization.numpy_nan import dump_all
+from agentflow.serialization.numpy_nan import dump_all, is_string_dtype, reduce_string_dtype
 from agentflow.serialization.sent_classes import reading_calls, reduce_class
 from agentflow.serialization.tensors import reduce_weights
 from agentflow.serialization.versions import check_bytecode, python_here
@@ -180,16 +182,22 @@ def _pickler() -> Any:
         return _in_file, (make, given, code.co_filename, cell_lines(code.co_filename), python_here())
 
     own = {types.CodeType: reduce, MEMOIZED: _reduce_cached, functools.cached_property: _reduce_property}
-    table = ChainMap(own, REDUCERS_BY_TYPE, plain)
+    # cloudpickle chains its table to that of `copyreg`. The first table that has a type decides.
+    tables = [own, REDUCERS_BY_TYPE, *getattr(plain, "maps", [plain])]
 
     class Pickler(cloud_pickler()):  # type: ignore[misc]
-        dispatch_table = table
+        @property
+        def dispatch_table(self) -> dict[type, Any]:
+            # A pickler reads this once, and searches it for every object. Only a dict is searched without Python code.
+            return functools.reduce(operator.or_, reversed(tables), {})
 
         @functools.cached_property
         def documents(self) -> Documents:
             return Documents()
 
         def reducer_override(self, obj: Any) -> Any:
+            if _is_data_type(type(obj)):
+                return reduce_string_dtype(obj) if is_string_dtype(obj) else NotImplemented
             if module := module_of_generator(obj):
                 return global_generator, (module,)
             if is_native_draw(obj):
@@ -227,6 +235,29 @@ def _pickler() -> Any:
             return reduced
 
     return functools.reduce(_with, _reducers, Pickler)
+
+
+_DATA_LIBRARIES = ("numpy", "pandas", "pyarrow", "datetime", "decimal", "pathlib")
+_DATA_BASES = (object, tuple, list, dict, slice)
+
+_data_types: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
+"""A cache, which any thread may fill. It must not keep every redefinition of a class alive."""
+
+
+def _is_data_type(kind: type) -> bool:
+    """Return whether none of our reducers concerns a type. Asking them all would take longer than pickling its instances."""
+    try:
+        return _data_types[kind]
+    except KeyError:
+        is_data = _data_types[kind] = all(map(_is_data_base, kind.__mro__))
+        return is_data
+
+
+def _is_data_base(base: type) -> bool:
+    if library_of(base) in _DATA_LIBRARIES:
+        return not base.__module__.startswith("numpy.random")  # the global generator is pickled by name
+    is_record = "__dataclass_fields__" in vars(base) or "_fields" in vars(base)
+    return base in _DATA_BASES or is_record or base.__module__ == "__main__"
 
 
 def _load_lazy_module(name: str) -> None:

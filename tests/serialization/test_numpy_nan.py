@@ -53,3 +53,20 @@ def test_the_pieces_for_an_engine_keep_it():
     first = parcel, pieces.add(piece)
     table, nan = read_pieces([first, pieces.finish([table, np.nan], "the call")])
     assert are_numpy_nan([*table, nan]) == [True, True]
+
+
+def test_a_table_with_text_is_pickled_once_and_keeps_its_types():
+    class Counted:
+        def __reduce__(self):
+            passes.append(1)
+            return tuple, ()
+
+    passes = []
+    table = pd.DataFrame({"name": ["a", "b"], "nullable": pd.array(["a", None], "string")})
+    _, loaded = pickle.loads(dumps([Counted(), table]))
+    assert len(passes) == 1
+    pd.testing.assert_frame_equal(loaded, table)
+    for column in table:
+        assert getattr(loaded[column].dtype, "na_value", None) is getattr(
+            table[column].dtype, "na_value", None
+        )
