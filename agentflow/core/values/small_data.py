@@ -34,7 +34,7 @@ CHUNK_VALUES: Final = 1024
 
 _SCALAR_LIBRARIES: Final = ("numpy", "pandas", "datetime", "decimal", "fractions", "pathlib")
 _OTHER_SCALARS: Final = (("uuid", "UUID"), ("pandas", "NAType"), ("pandas", "Period"))
-_KNOWN_LIBRARIES: Final = sys.stdlib_module_names | {"numpy", "pandas"}
+_KNOWN_LIBRARIES: Final = sys.stdlib_module_names | {"numpy", "pandas", "pyarrow"}
 _CONTAINERS: Final = (OrderedDict, defaultdict, dict, deque, list, tuple, set, frozenset)
 _IS_HEAP_TYPE: Final = 1 << 9
 _IS_IMMUTABLE_TYPE: Final = 1 << 8

@@ -4,6 +4,7 @@ import os
 import sys
 import threading
 import time
+import types
 
 import pytest
 from polling import SOON, until
@@ -13,6 +14,7 @@ from agentflow.core.control.commands import ReturnedRange
 from agentflow.core.nodes.worker import Worker
 from agentflow.execution.processes.process_batch import ProcessBatch
 from agentflow.execution.worker import batch_run
+from agentflow.objects.temporary_values import TemporaryValue
 
 HELD_ITEM = 2000
 
@@ -137,3 +139,34 @@ def test_a_pool_that_is_closed_at_exit_is_not_said_to_have_failed_to_exchange_va
         assert cluster.map(abs, range(200)).result(timeout=SOON) == list(range(200))
     assert refused
     assert "exchange" not in caplog.text
+
+
+def test_a_table_with_a_class_that_the_program_lacks_fails_only_its_own_task():
+    def table(item):
+        import pandas as pd
+
+        label = "plain"
+        if item == 40:
+            module = sys.modules["only_in_the_worker"] = types.ModuleType("only_in_the_worker")
+            module.Label = type("Label", (), {"__module__": module.__name__})
+            label = module.Label()
+        return pd.DataFrame({"item": [item]}, index=[label])
+
+    with af.Cluster(1, max_workers=1, executor="processes") as cluster:
+        results = cluster.map(table, range(60), return_exceptions=True).result(timeout=SOON)
+    assert "only_in_the_worker" in str(results.pop(40))
+    assert [each.item.item() for each in results] == [*range(40), *range(41, 60)]
+
+
+def test_a_result_with_a_long_pickle_is_loaded_by_each_reader_and_by_nothing_else():
+    def records(item):
+        return [{"item": item, "tags": [n]} for n in range(2000)]
+
+    with af.Cluster(1, max_workers=1, executor="processes") as cluster:
+        run = cluster.map(records, range(3))
+        run.result(timeout=SOON)[0][0]["tags"].clear()
+        store = run._progress.backend.calls.objects
+        assert {type(store.stored(("value", each))) for each in run.values_made().values()} == {
+            TemporaryValue
+        }
+    assert run.result() == list(map(records, range(3)))
