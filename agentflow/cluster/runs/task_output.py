@@ -42,6 +42,9 @@ POLL_SECS: Final = 0.5
 PATIENCE_SECS: Final = 0.02
 """What a poll finds after this time is shown at the next one."""
 
+MEANWHILE_SECS: Final = 0.05
+"""How often a waiting thread may load results. Those that are left at the end are loaded while the other cores idle."""
+
 TOGETHER_SECS: Final = 0.05
 """Attempts that end within this time are shown in the order of their items, and others in the order of their ends."""
 
@@ -223,17 +226,22 @@ def wait_showing(
     wait: Callable[[float | None], bool],
     timeout: float | None,
     outputs: Callable[[], Iterable[TaskOutput]],
-    meanwhile: Callable[[], None] = lambda: None,
+    meanwhile: Callable[[], None] | None = None,
 ) -> bool:
-    """Return `wait(timeout)`. At intervals, show the output of some runs and call `meanwhile`."""
+    """Return `wait(timeout)`. At intervals, show the output of some runs, and more often call `meanwhile`."""
     if backend.moves_time:
         return wait(timeout)
     end = math.inf if timeout is None else time.monotonic() + timeout
-    while (left := end - time.monotonic()) > POLL_SECS:
-        if wait(POLL_SECS):
+    step_secs = POLL_SECS if meanwhile is None else min(POLL_SECS, MEANWHILE_SECS)
+    show_at = time.monotonic() + POLL_SECS
+    while (left := end - time.monotonic()) > step_secs:
+        if wait(step_secs):
             return True
-        show_running(outputs())
-        meanwhile()
+        if meanwhile is None or time.monotonic() >= show_at:
+            show_running(outputs())
+            show_at = time.monotonic() + POLL_SECS
+        if meanwhile is not None:
+            meanwhile()
     return wait(max(0.0, left))
 
 
