@@ -133,10 +133,10 @@ def measure(job: Job, sides: list[Side], rounds: int) -> list[list[float]]:
 def _agrees(job: Job, found: list[Any], expected: list[Any]) -> bool:
     if job.is_random:
         return len(found) == len(expected) and math.isclose(np.mean(found), np.mean(expected), rel_tol=0.1)
-    return all(_is_same(*pair) for pair in zip(found, expected, strict=True))
+    return all(is_same(*pair) for pair in zip(found, expected, strict=True))
 
 
-def _is_same(one: Any, other: Any) -> bool:
+def is_same(one: Any, other: Any) -> bool:
     return one.equals(other) if hasattr(one, "equals") else bool(np.all(one == other))
 
 
