@@ -147,9 +147,6 @@ class CopyContext:
         When storing: the ids of the copies that were reached more than once.
     has_loose_items : bool
         Whether an item of a stored value may be copied ahead of the value itself, as for a map over it.
-    trusts_trees : bool
-        Whether the parts of plain data that have only one reference stay out of the memo. That suits many separate values,
-        whose memo would have millions of entries.
 
     Examples
     --------
@@ -180,7 +177,6 @@ class CopyContext:
         self._is_opaque = False
         self.revisited: set[int] = set()
         self.has_loose_items = False
-        self.trusts_trees = False
         self._scan: PlainScan | None = None
         self._layouts: list[tuple[Any, CopyLayout]] = []
 
@@ -284,8 +280,7 @@ class CopyContext:
             self._scan = PlainScan(is_scalar)
         if not self._scan.is_plain(value):
             return None
-        # An object's own hooks may give the rows of a table to a second container, which a scan does not see.
-        layout = CopyLayout(is_tree=self.trusts_trees and self._scan.was_tree and not self._is_inside)
+        layout = CopyLayout()
         copied = layout(self, value)
         # A recorded layout puts the copy into the memo before its items, which a tuple does not allow.
         if self.hints is not None and type(value) is not tuple:

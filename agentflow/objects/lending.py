@@ -225,18 +225,41 @@ class ValueGroup:
         self.hints: CopyHints = {}
         self._copying = CopyContext(hints=self.hints)
         self._copying.one_shots = []
-        self._copying.trusts_trees = True
         self._long: list[int] = []
+        self._trees: dict[int, Any] = {}
+        """The copies that `_keep_tree` has made, by the `id` of their originals."""
 
-    def keep(self, value: Any) -> Any:
-        """Return a copy of a value, or the value itself if it is immutable."""
+    def keep(self, value: Any, *, is_alone: bool = False) -> Any:
+        """Return a copy of a value, or the value itself if it is immutable.
+
+        `is_alone` says that a reader gets no other mutable value of the group with it.
+        """
         context, size = self._copying, 0
+        if is_alone and id(value) in self._trees:
+            return self._trees[id(value)]
         if type(value) in (list, dict) and len(value) >= REUSED_FROM_ITEMS and id(value) not in context.memo:
             self._reuse_snapshot(value)
         if id(value) not in context.memo and not has_immutable_items(value):
             size = size_bytes(value)
             context.large_from = large_from(size)
+        if (
+            is_alone
+            and size >= BULK_BYTES
+            and type(value) in (list, dict)
+            and is_private_tree(value, is_scalar)
+        ):
+            return self._keep_tree(value)
         return context.copy_all(value, size)
+
+    def _keep_tree(self, value: Any) -> Any:
+        """Copy plain data without the memo, which would get an entry for every record in the arguments of a map.
+
+        A reader that also gets another value needs a copy from the memo, since that value may be a view of this one.
+        """
+        layout = CopyLayout(is_tree=True)
+        copied = self._trees[id(value)] = layout(CopyContext(), value)
+        self._copying.add_hint(copied, layout)
+        return copied
 
     def keep_items(self, values: list[Any]) -> list[Any]:
         """Return copies of many small values, which are not measured. Each may be lent without the others."""
@@ -272,7 +295,8 @@ class ValueGroup:
         """Complete the hints."""
         self._copying.finish()
         for at in self._long:
-            snapshot, layout = self.hints.get(id(self._copying.memo.get(at)), (None, None))
+            copied = self._trees.get(at) or self._copying.memo.get(at)
+            snapshot, layout = self.hints.get(id(copied), (None, None))
             if isinstance(layout, CopyLayout) and layout.is_tree:
                 layout.snapshot, _snapshots[at] = snapshot, layout
 

@@ -15,9 +15,11 @@ import numpy as np
 import pytest
 
 from agentflow._util.system.garbage import gc_paused
+from agentflow.core.scheduling import Call
 from agentflow.core.scheduling.argument_search import ArgumentSearch
 from agentflow.core.values.snapshots import StateSaver
 from agentflow.core.values.value_copies import CopyMemo
+from agentflow.execution.submission.arguments import snapshot_calls
 from agentflow.model_checker.frozen import Freezer
 from agentflow.objects.copying import BULK_BYTES, CopyContext
 from agentflow.objects.lending import REUSED_FROM_ITEMS, Loan, Result, ValueGroup, combine, keep
@@ -242,3 +244,19 @@ def test_a_pause_of_the_collector_that_overlaps_the_end_of_another_leaves_it_ena
         with gc_paused():
             pass
     assert gc.get_threshold()[0]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_value_that_is_stored_alone_keeps_its_structure_and_shares_nothing_mutable(seed):
+    value, group = [generated(seed), records()], ValueGroup()
+    stored = group.keep(value, is_alone=True)
+    assert group.keep(value, is_alone=True) is stored
+    group.done()
+    assert_independent_copies(value, stored, CopyContext([group.hints]).copy_all(stored))
+
+
+def test_a_table_keeps_its_rows_in_common_with_a_view_although_another_call_takes_it_alone():
+    table = {n: {"n": n} for n in range(500)}
+    stored = snapshot_calls([Call(len, (table,)), Call(max, (table, table.values()))], ["alone", "both"])
+    lent, view = CopyContext([stored.lent[1]]).copy_all(stored.calls[1].args)
+    assert lent[0] is next(iter(view)) is not table[0]

@@ -46,8 +46,6 @@ class PlainScan:
     ----------
     shared : dict
         The containers within the plain values that have more than one reference, by `id`.
-    was_tree : bool
-        Whether the latest value had no such container.
 
     Examples
     --------
@@ -56,13 +54,12 @@ class PlainScan:
     (True, False)
     """
 
-    __slots__ = ("_containers", "_doubtful", "_is_scalar", "shared", "was_tree")
+    __slots__ = ("_containers", "_doubtful", "_is_scalar", "shared")
 
     def __init__(self, is_scalar: Callable[[type], bool], containers: frozenset[type] = CONTAINERS) -> None:
         self._is_scalar = is_scalar
         self._containers = containers
         self.shared: dict[int, Any] = {}
-        self.was_tree = False
         self._doubtful: dict[int, Any] = {}
         """The same for the values that were not plain."""
 
@@ -71,7 +68,6 @@ class PlainScan:
         seen: dict[int, Any] = {}
         is_plain = self._descend([_traversable(container)], seen)
         (self.shared if is_plain else self._doubtful).update(seen)
-        self.was_tree = not seen
         return is_plain
 
     def _descend(self, level: list[Any], seen: dict[int, Any]) -> bool:
