@@ -35,6 +35,7 @@ from __future__ import annotations
 import contextlib
 import gc
 import io
+import math
 import pickle
 import re
 import sys
@@ -71,6 +72,9 @@ SPARE_STRINGS: Final = 16
 
 ORIGINAL_FROM_BYTES: Final = 1000
 """A shorter pickle is loaded in less time than it takes to examine the original."""
+
+ORIGINAL_FACTOR: Final = 16
+"""An original takes up to about this many times the memory of its pickle: half for its containers, and half for its scalars."""
 
 _PROTOCOL: Final = 4
 """The pickle protocol whose opcodes the patterns below look for."""
@@ -190,9 +194,11 @@ class ResultPickler:
 
     def with_original(self, snapshot: Any, box: list[Any]) -> Any:
         """Return a snapshot from `take`, with its result `box[0]` if the first reader may have that."""
-        if type(snapshot) is SmallPickle and not self._is_sent and _is_private_and_flat(box):
-            return SmallPickle(snapshot.data, snapshot.shared, box)
-        return snapshot
+        if type(snapshot) is not SmallPickle or self._is_sent:
+            return snapshot
+        # A dict from which most keys were deleted is as large as before.
+        is_kept = _size_if_private_and_flat(box) <= ORIGINAL_FACTOR / 2 * len(snapshot.data)
+        return SmallPickle(snapshot.data, snapshot.shared, box) if is_kept else snapshot
 
     def _sample(self, value: Any) -> bytes:
         """Decide from a result whether to pickle it and the following ones. Return its pickle, or b"" if not."""
@@ -233,21 +239,24 @@ class ResultPickler:
         self._pickler.share((*self._constants, *self._recurring_strings))
 
 
-def _is_private_and_flat(box: list[Any]) -> bool:
-    """Return whether the built-in data `box[0]` has no other references, and holds only scalars, or only flat dicts of its own.
+def _size_if_private_and_flat(box: list[Any]) -> float:
+    """Return the bytes of the containers in the built-in data `box[0]`, or infinity unless it is private and flat.
 
-    The garbage collector would search any other data again and again, which costs more than loading it. Before Python 3.14
-    it does not track such dicts.
+    That means that it has no other references, and holds only scalars, or only dicts of scalars that are its own. The garbage
+    collector would search any other data again and again, which costs more than loading it. Before Python 3.14 it does not
+    track such dicts.
     """
     if other_references(box):
-        return False
+        return math.inf
     items = gc.get_referents(box[0])
     kinds = set(map(type, items))
     if kinds <= ATOMS:
-        return True
+        return sys.getsizeof(box[0])
     if kinds != {dict} or any(map(gc.is_tracked, items)) or max(map(sys.getrefcount, items)) > ONE_PARENT:
-        return False
-    return ATOMS.issuperset(map(type, gc.get_referents(*items)))
+        return math.inf
+    if not ATOMS.issuperset(map(type, gc.get_referents(*items))):
+        return math.inf
+    return sys.getsizeof(box[0]) + sum(map(dict.__sizeof__, items))
 
 
 def _strings_and_size(value: Any, constants: Sequence[Any]) -> tuple[list[str | bytes], int]:

@@ -128,12 +128,19 @@ def test_long_pickles_are_spilled_past_the_memory_limit():
 
 
 def flat_records(count=200):
-    return [{"number": n, "name": f"row {n}"} for n in range(count)]
+    return [{"number": n, "name": f"the name of row {n}"} for n in range(count)]
 
 
 def with_original(box, *, is_sent=False):
     pickler = ResultPickler(is_sent=is_sent)
     return pickler.with_original(pickler.take(box[0])[0], box)
+
+
+def pruned():
+    counts = dict.fromkeys(range(10_000), 0.5)
+    for key in range(200, 10_000):
+        del counts[key]
+    return counts
 
 
 KEEPS_RECORDS = not gc.is_tracked({"number": 1})
@@ -144,7 +151,8 @@ KEEPS_RECORDS = not gc.is_tracked({"number": 1})
     [
         (flat_records, KEEPS_RECORDS),
         (lambda: [n + 0.5 for n in range(200)], True),
-        (lambda: {n: -n for n in range(200)}, True),
+        (lambda: {n: n + 0.5 for n in range(200)}, True),
+        (pruned, False),
         (lambda: [{"tags": [n]} for n in range(200)], False),
     ],
 )
