@@ -415,7 +415,8 @@ class AdmissionQueue:
         self._narrow_until = 0.0
 
     def _surplus(self, awake: list[Ticket], max_awake: int) -> list[Ticket]:
-        """Return the batches beyond the first `max_awake`, except for the first of each function."""
+        """Return the batches beyond the `max_awake` most urgent ones, except for the first of each function."""
+        awake = sorted(awake, key=lambda ticket: -ticket.order.priority)
         firsts = {ticket.profile: ticket for ticket in reversed(awake)}.values()
         return [ticket for ticket in awake[max_awake:] if ticket.adapts and ticket not in firsts]
 

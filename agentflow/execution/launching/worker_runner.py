@@ -50,7 +50,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from agentflow.core.control.commands import Ended, EndedRange
+from agentflow.core.control.commands import Completion, Ended, EndedRange, Settlement
 from agentflow.core.control.queue.next_batches import AHEAD_SECS
 from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import attempts_of, packed, unpacked
@@ -394,7 +394,10 @@ class WorkerRunner:
                 for attempt in attempts:
                     self.overdue.pop(attempt, None)
         if ends:
-            self._gate.report(work.key, functools.partial(self._done, ends))
+            is_success = all(
+                isinstance(end, Completion) and end.settlement is Settlement.COMPLETED for _, end in ends
+            )
+            self._gate.report(work.key, functools.partial(self._done, ends), is_success=is_success)
 
     def _measure(self, completions: Sequence[Ended], work: Work) -> None:
         """Pass the times of ended calls to the gate, and record how long they have waited for a core."""

@@ -270,3 +270,13 @@ def test_a_model_that_leaves_cores_idle_alone_gets_all_of_them_for_good(cores):
     for began_alone, used in [(True, 0.6 * cores), (False, cores)]:
         queue.note_helped_call(profile, used, began_alone=began_alone)
         assert count_next(queue, profile) == cores
+
+
+def test_a_trial_recalls_the_less_urgent_batch():
+    profile = Profile(call_secs=0.003)
+    usual, urgent = ticket(1, profile), ticket(2, profile, run="run-2", priority=4)
+    queue = queue_of(usual, cores=2)
+    queue.advance(0)
+    queue.add(urgent)
+    queue.advance(0)
+    assert queue.note_trial(0.1, THRASHING) == [usual]
