@@ -10,11 +10,11 @@ or moved.
 
 from __future__ import annotations
 
+import copyreg
 import functools
 import hashlib
 import io
 import linecache
-import operator
 import pickle
 import sys
 import types
@@ -165,6 +165,12 @@ def add_reducer(reduce: Reducer) -> None:
     _pickler.cache_clear()
 
 
+class _DispatchTable(dict[type, Any]):
+    """Reducers by type, and behind them those of `copyreg`. Unlike a `ChainMap`, it is searched without running Python code."""
+
+    __missing__ = copyreg.dispatch_table.__getitem__
+
+
 @functools.cache
 def _pickler() -> Any:
     """Return the pickler class.
@@ -182,14 +188,12 @@ def _pickler() -> Any:
         return _in_file, (make, given, code.co_filename, cell_lines(code.co_filename), python_here())
 
     own = {types.CodeType: reduce, MEMOIZED: _reduce_cached, functools.cached_property: _reduce_property}
-    # cloudpickle chains its table to that of `copyreg`. The first table that has a type decides.
-    tables = [own, REDUCERS_BY_TYPE, *getattr(plain, "maps", [plain])]
 
     class Pickler(cloud_pickler()):  # type: ignore[misc]
         @property
-        def dispatch_table(self) -> dict[type, Any]:
-            # A pickler reads this once, and searches it for every object. Only a dict is searched without Python code.
-            return functools.reduce(operator.or_, reversed(tables), {})
+        def dispatch_table(self) -> _DispatchTable:
+            # cloudpickle chains its own table to that of `copyreg`.
+            return _DispatchTable(plain.maps[0] | REDUCERS_BY_TYPE | own)
 
         @functools.cached_property
         def documents(self) -> Documents:

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import copyreg
 import fnmatch
 import functools
 import re
@@ -211,3 +212,12 @@ def test_the_names_in_a_formula_are_sent_but_do_not_count_as_read(body, is_sent)
     exec(f"def fit(column): {body}", cell)
     assert ("scale" in unpack(dumps(cell["fit"])).__globals__) == is_sent
     assert "y" not in global_names(cell["fit"].__code__)
+
+
+def test_a_reducer_counts_although_it_is_registered_during_the_dump(monkeypatch):
+    class Lazy:
+        def __reduce__(self):
+            monkeypatch.setitem(copyreg.dispatch_table, types.GeneratorType, lambda _: (list, ()))
+            return tuple, ([(each for each in "ab")],)
+
+    assert unpack(dumps(Lazy())) == ([],)
