@@ -242,7 +242,8 @@ class Feeder(Generic[T]):
 
     def _take_ended(self, batch: Batch[T]) -> dict[int, T]:
         with batch.progress.changed:
-            batch.is_over, ended = batch.progress.done, batch.progress.settled[batch.seen :]
+            batch.is_over = batch.progress.done
+            ended = list(batch.progress.settled[batch.seen :])  # it is an array once the run is forgotten
         batch.seen += len(ended)
         if batch.is_over:
             ended += batch.unread  # those of a lost run never settle

@@ -120,3 +120,17 @@ def test_a_simulation_does_not_wait_for_a_leader_forever(sim, feed, monkeypatch)
     before_second_batch(sim, monkeypatch, lambda _: (sim.run_for(1), kill_majority(sim)))
     with pytest.raises((af.NoQuorum, af.Unknown)):
         feed(sim, abs, ITEMS)
+
+
+def test_a_stream_goes_on_although_a_run_is_compacted_before_its_end_is_collected(monkeypatch):
+    collect = feeder.Feeder.collect
+
+    def compact_and_collect(self):
+        for batch in list(self._unfinished):
+            batch.run.wait()
+            batch.progress.compact()
+        return collect(self)
+
+    monkeypatch.setattr(feeder.Feeder, "collect", compact_and_collect)
+    with af.Cluster(masters=1) as cluster:
+        assert sorted(cluster.imap(abs, range(20), buffersize=2, ordered=False)) == list(range(20))
