@@ -4,6 +4,7 @@ import pytest
 
 from agentflow.execution.admission.admission_queue import Profile, Ticket, Trial
 from agentflow.execution.admission.meter import TRIAL_SECS, Meter, Usage
+from agentflow.execution.telemetry.core_waits import CoreTimes
 
 
 @pytest.mark.parametrize(
@@ -78,3 +79,19 @@ def test_a_trial_leaves_out_the_interval_in_which_a_batch_ran_alone(monkeypatch)
         meter.count_sleepers({})
         has_verdict.append(meter.try_gil(batches(count)) is not None)
     assert has_verdict == [False, False, True]
+
+
+def test_many_switches_on_a_busy_machine_are_not_blamed_on_the_gil(monkeypatch):
+    times = [CoreTimes(0.0, 0.0)]
+    monkeypatch.setattr("agentflow.execution.admission.meter.core_times", lambda _: times[-1])
+    totals = iter([Usage(0.0, 0.0), Usage(0.1, 0.1, switches=300), Usage(0.2, 0.2, switches=600)])
+    monkeypatch.setattr(Usage, "read", lambda: next(totals))
+    meter, awake = Meter(), batches(2)
+    awake[0].thread = 1
+    trials = []
+    for secs in (0.05, 0.1):
+        times.append(CoreTimes(secs, secs))  # the thread has a core for half of the time that it asks for one
+        meter.count_sleepers({})
+        trials.append(meter.try_gil(awake))
+    assert meter.usage.is_thrashing
+    assert trials == [None, Trial(is_gil_bound=False)]
