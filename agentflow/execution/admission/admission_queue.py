@@ -404,10 +404,11 @@ class AdmissionQueue:
             self._narrow_until = now + max(secs, CONCLUSIVE_SECS if trial.is_conclusive else 0.0)
             self._narrow_threads = self._cores
         self._narrow_threads = max(min(self._narrow_threads, len(awake)) // 2, 1)
+        new_max_awake = self._max_awake(now)
         # Batches that exceed an unchanged limit are exempt from it, and others would take their place at once.
-        is_limit_lower = self._max_awake(now) < max_awake
+        is_limit_lower = new_max_awake < max_awake
         # The masters measure the calls again after a recall. Only thrashing costs more than that.
-        return self._surplus(awake, self._max_awake(now)) if is_limit_lower and trial.is_conclusive else []
+        return self._surplus(awake, new_max_awake) if is_limit_lower and trial.is_conclusive else []
 
     def forget_trials(self) -> None:
         """Give short calls all cores again."""
