@@ -105,7 +105,7 @@ def dump_all(
 
 
 def _may_have_nan(data: bytes) -> bool:
-    # The search for the first bytes is several times as fast, since the others are zeros, which arrays are full of.
+    # The last bytes are zeros, which many arrays are full of. In those, a search without them is several times as fast.
     at = data.find(_ANY_NAN[:3])
     return at >= 0 and data.find(_ANY_NAN, at) >= 0
 
