@@ -40,6 +40,7 @@ There are four stores, all of which implement `ObjectStore`:
 * `RemoteFiles` is a bucket or mounted folder used by several machines.
 
 `small_pickles` and `small_results` choose the results that a batch stores together, and pickle or copy them.
+`value_text` formats a value for people, with the help of `guarded_repr`.
 `container_writes` tells which writes to a copy have no other effect.
 `value_files` and `small_values` define the file formats. `url_files` retries operations while the service
 behind a URL is unavailable. Read `base` first, then `memory`, `lending` and `copying`.

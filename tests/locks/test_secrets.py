@@ -11,7 +11,7 @@ import pytest
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.errors.url_secrets import hide_secrets
 from agentflow.locks import DistributedLock, LockTable
-from agentflow.observe.status.arguments import value_text
+from agentflow.objects.value_text import value_text
 
 SECRET = "sesame"
 OPTIONS = (

@@ -21,8 +21,8 @@ from agentflow.notebook.live.runs.task_table import COLUMNS, ROWS
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import FUNCTIONS
+from agentflow.objects.value_text import value_text
 from agentflow.observe.status import published, run_status
-from agentflow.observe.status.arguments import value_text
 from agentflow.observe.status.descriptions import Descriptions
 from agentflow.observe.status.work import latest_groups
 

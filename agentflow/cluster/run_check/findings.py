@@ -17,7 +17,7 @@ from agentflow.cluster.run_check.survey import GroupKey, Source, Survey, Target
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.errors.url_secrets import hide_secrets
 from agentflow.execution.reach.definitions import superseded
-from agentflow.observe.status.arguments import is_secret, value_text
+from agentflow.objects.value_text import is_secret, value_text
 from agentflow.observe.status.descriptions import Descriptions
 
 PLACE_CHARS: Final = 200

@@ -22,7 +22,7 @@ from agentflow.notebook.live.scene import (
     words,
 )
 from agentflow.notebook.pictures.agents import WIDTH, agents, agents_svg
-from agentflow.observe.status.arguments import value_text
+from agentflow.objects.value_text import value_text
 from agentflow.observe.status.details import MailStatus, mailboxes
 from agentflow.observe.status.traffic import TrackedMessage, Traffic
 

@@ -2,7 +2,7 @@
 
 `statuses` defines the data, and `clusters`, `runs` and `details` read it. For a run, `run_facts` says what
 the client must provide, `functions` names and times its functions, `failures` groups its errors by cause,
-`arguments` finds a task's call and formats values with the help of `guarded_repr`, `disclosure` decides what is shown
+`arguments` finds a task's call, `disclosure` decides what is shown
 of a call, `descriptions` adds the calls of its inputs,
 `output` reads what it prints, and `provenance` says which results came
 from the cache, and `stale_results` which from code that has been edited since.

@@ -1,8 +1,6 @@
-"""Finds a task's call, and formats values, briefly however large they are.
+"""Finds a task's call as the user wrote it.
 
-The result of another task appears by its name.
-The text ends up in exceptions and saved notebooks, so what looks like a password or a token is masked.
-An argument must be formatted through `disclosure`, which hides more.
+An argument must be formatted through `disclosure`, which hides more than `objects.value_text` does.
 """
 
 from __future__ import annotations
@@ -10,14 +8,11 @@ from __future__ import annotations
 import contextlib
 import functools
 import inspect
-import re
-import sys
-from collections.abc import Callable, Hashable, Iterable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from itertools import chain, islice, repeat
 from types import FunctionType
 from typing import Any, Final, NamedTuple
 
-from agentflow._util.text import shorten
 from agentflow.core.control.added_tasks import origin_of
 from agentflow.core.nodes.messages import growth_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle
@@ -27,33 +22,16 @@ from agentflow.core.scheduling.handles import item_ids, substitute
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import call_in, calls_in
 from agentflow.core.task_ids import ParsedId, expander_id, item_id
-from agentflow.errors.url_secrets import MASK, SECRET_NAME, hide_secrets
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.batches import InBatches
 from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.objects.base import Key
 from agentflow.objects.copying import NEVER_COPIED
-from agentflow.observe.status.guarded_repr import guarded_repr
+from agentflow.objects.value_text import ITEMS, Placeholder, is_secret
 from agentflow.observe.status.run_facts import RunFacts
 
-VALUE_CHARS: Final = 100
-ITEMS: Final = 6
-"""How many items of a list or a dict are shown."""
-
-ROW_CELLS: Final = 100
-"""A Series up to this length may be a row of `apply`, whose first values identify the call."""
-
 ARGUMENTS: Final = 20
-LONGEST_URL: Final = 2000
-
-_NAME_IN_TEXT: Final = SECRET_NAME.pattern.replace("$", r"\b")
-_GROUP: Final = r"\([^)]*\)?|\[[^]]*]?|\{[^}]*}?"
-_SECRET_SETTING: Final = re.compile(
-    rf"""((?:{_NAME_IN_TEXT})\w*(?:=|['"]: ?))(?:b?'[^']*'|b?"[^"]*"|{_GROUP}|[^\s&;,()]+)""", re.IGNORECASE
-)
-_ARRAY_PACKAGES: Final = ("numpy", "pandas", "polars", "pyarrow")
-BRACKETS: Final[dict[type, str]] = {list: "[]", tuple: "()", set: "{}", frozenset: "{}"}
 
 
 class Argument(NamedTuple):
@@ -196,40 +174,6 @@ def _positional_names(fn: Any) -> Iterator[str]:
     yield from repeat("")
 
 
-def named_text(name: Any, value: Any, depth: int = 2) -> str:
-    """Format the value of a parameter or a key, unless its name suggests a secret."""
-    if not is_secret(name):
-        return value_text(value, depth)
-    return value_text(value) if value is None or isinstance(value, TaskHandle | MapHandle) else MASK
-
-
-def is_secret(name: Any) -> bool:
-    """Return whether the name of a parameter or a key suggests a secret."""
-    return isinstance(name, str) and SECRET_NAME.search(name[:100]) is not None
-
-
-def masked_items(value: Any, texts: Iterable[str]) -> Iterator[str]:
-    """Hide the text of each item that follows the name of a secret, in a pair of a header or after a command's option."""
-    if type(value) not in (tuple, list):
-        return iter(texts)
-    names = (
-        name if len(value) == 2 or (type(name) is str and name.startswith("-")) else None for name in value
-    )
-    return (
-        MASK if is_secret(name) and isinstance(item, str | bytes) else text
-        for text, item, name in zip(texts, value, chain([None], names), strict=False)
-    )
-
-
-class Placeholder(str):
-    """Text that stands for a value."""
-
-    __slots__ = ()
-
-    def __repr__(self) -> str:
-        return str(self)
-
-
 def _item(run: RunFacts, stem: str, index: int, read: Callable[[Key], Any]) -> Any:
     """Return an item of a map over another task's result, or what stands for it if it is not at hand."""
     items = read(("value", run.attempts[run.find(expander_id(stem))]))
@@ -239,56 +183,3 @@ def _item(run: RunFacts, stem: str, index: int, read: Callable[[Key], Any]) -> A
     if source in run.flow.expansions:  # the items go from one map to the next without being listed
         return TaskHandle(run.flow, item_id(source, index))
     return Placeholder(f"<item {index} of {source!r}>")
-
-
-def value_text(value: Any, depth: int = 2) -> str:
-    """Format a value on one line, without formatting all of a large one first.
-
-    Examples
-    --------
-    >>> value_text({"rows": list(range(10**6)), "name": "x"})
-    "{'rows': [0, 1, 2, 3, 4, 5, ...], 'name': 'x'}"
-    """
-    kind = type(value)
-    if isinstance(value, TaskHandle | MapHandle):
-        return f"<result of {value.id!r}>"
-    if kind is Placeholder:
-        return str(value)
-    if kind is str:
-        if len(value) > LONGEST_URL:  # its end may belong to a secret whose name is too far away
-            return f"{_masked(value[:LONGEST_URL])[: VALUE_CHARS // 2]!r}..."
-        value = _masked(value)
-    if isinstance(value, str | bytes | bytearray) and len(value) > 2 * VALUE_CHARS:
-        value = value[:VALUE_CHARS] + value[-VALUE_CHARS:]  # type: ignore[operator]
-    elif isinstance(value, dict) and value:
-        pairs = (f"{value_text(k, 0)}: {named_text(k, v, depth - 1)}" for k, v in value.items())
-        return listed("{}", pairs, len(value), depth)
-    elif kind in BRACKETS and value:
-        items = (value_text(each, depth - 1) for each in value)
-        return listed(BRACKETS[kind], masked_items(value, items), len(value), depth)
-    elif kind is getattr(sys.modules.get("pandas"), "Series", None) and 0 < len(value) <= ROW_CELLS:
-        cells = (f"{value_text(k, 0)}: {named_text(k, v, 0)}" for k, v in value.items())
-        return f"<Series {listed('{}', cells, len(value), depth)}>"
-    elif is_array(value):
-        return f"<{kind.__name__} of {' × '.join(f'{size:,}' for size in value.shape)}>"
-    text = guarded_repr(value, LONGEST_URL)
-    return shorten(text if kind is str else _masked(text), VALUE_CHARS, placeholder="...", keep_end=True)
-
-
-def is_array(value: Any) -> bool:
-    """Return whether a value is an array or a table, whose text is its shape."""
-    is_of_package = type(value).__module__.startswith(_ARRAY_PACKAGES)
-    return is_of_package and bool(getattr(value, "shape", None))
-
-
-def _masked(text: str) -> str:
-    """Hide the secrets in a string or in an object's repr. Do so before shortening, which may cut off their names."""
-    if "=" not in text and ":" not in text:
-        return text
-    return _SECRET_SETTING.sub(r"\1***", hide_secrets(text))
-
-
-def listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:
-    """Join the first texts of `count` items."""
-    shown = list(islice(items, ITEMS if depth > 0 else 0))
-    return brackets[0] + ", ".join(shown + ["..."] * (len(shown) < count)) + brackets[1]

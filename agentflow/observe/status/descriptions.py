@@ -21,13 +21,13 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.objects.base import Key
+from agentflow.objects.value_text import is_secret
 from agentflow.observe.status.arguments import (
     Argument,
     ShownCall,
     added_call_of,
     call_of,
     callee_of,
-    is_secret,
     tasks_of,
 )
 from agentflow.observe.status.disclosure import Disclosure, choose_peers

@@ -26,14 +26,13 @@ from agentflow._util.text import shorten
 from agentflow.core.scheduling import MapHandle, TaskHandle
 from agentflow.execution.fingerprints.files import File
 from agentflow.introspection.lookup import is_a
-from agentflow.observe.status.arguments import (
+from agentflow.objects.guarded_repr import guarded_repr
+from agentflow.objects.value_text import (
     BRACKETS,
     ITEMS,
     LONGEST_URL,
     ROW_CELLS,
-    Argument,
     Placeholder,
-    ShownCall,
     is_array,
     is_secret,
     listed,
@@ -41,7 +40,7 @@ from agentflow.observe.status.arguments import (
     named_text,
     value_text,
 )
-from agentflow.observe.status.guarded_repr import guarded_repr
+from agentflow.observe.status.arguments import Argument, ShownCall
 
 CALL_CHARS: Final = 400
 DEPTH: Final = 2

@@ -13,7 +13,7 @@ import agentflow as af
 from agentflow.notebook.live.runs.run import RunScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
-from agentflow.observe.status.arguments import value_text
+from agentflow.objects.value_text import value_text
 
 TOWNS = ["bern", "oslo", "riga"]
 

@@ -19,7 +19,8 @@ from agentflow._util.text import plural, shorten, visible
 from agentflow.core.nodes.messages import sendable
 from agentflow.errors.url_secrets import MASK
 from agentflow.introspection.lookup import is_a
-from agentflow.observe.status.arguments import ITEMS, Argument, is_secret, named_text
+from agentflow.objects.value_text import ITEMS, is_secret, named_text
+from agentflow.observe.status.arguments import Argument
 from agentflow.observe.status.disclosure import TABLE_ROWS, Disclosure
 
 ROWS: Final = TABLE_ROWS
