@@ -12,6 +12,7 @@ import warnings
 
 import pytest
 from cached import observing
+from polling import until
 
 import agentflow as af
 from agentflow.execution.cache.unchanged import ComputedAgain
@@ -122,6 +123,8 @@ def test_each_item_completes_once_if_a_fault_interrupts_the_ranges(fault):
     with af.Cluster() as cluster:
         run = cluster.map(double, range(5000))
         assert reached.wait(60)
+        # Item 1500 may be reached before any range is reported, and a retry assigns its tasks one by one.
+        until(lambda: cluster.read(lambda: len(cluster.plane().runs[run.id].ranges)))
         if fault == "cancel":
             run.cancel()
             run.wait(60).retry()
