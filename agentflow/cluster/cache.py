@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import functools
+import inspect
 import logging
+import math
 import os
 from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from agentflow._util import validate
 from agentflow._util.system.paths import path_of
@@ -20,7 +22,8 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepting import accept_edit
 from agentflow.execution.cache.folder import folder_at
-from agentflow.execution.cache.keys import KeyMaker
+from agentflow.execution.cache.key_maker import KeyMaker
+from agentflow.execution.cache.memoizing import memoize
 from agentflow.execution.cache.outdated import Outdated, outdated
 from agentflow.execution.cache.private_files import TrustedPath
 from agentflow.execution.task_context.caller_settings import CallerSettings
@@ -29,6 +32,7 @@ from agentflow.objects.memory_limit import bytes_in
 if TYPE_CHECKING:
     import pandas as pd
 
+F = TypeVar("F", bound=Callable[..., Any])
 
 _COLUMNS: Final = ("task", "function", "workflow", "bytes", "run_s", "created_at", "used_at", "key")
 
@@ -36,7 +40,7 @@ _log = logging.getLogger("agentflow")
 
 
 class Cache:
-    """A folder of results that outlive the program; see `Cluster(cache=...)`.
+    """A folder of results that outlive the program; see `memoize` and `Cluster(cache=...)`.
 
     Several programs may use one folder at the same time. It is created if it does not exist.
 
@@ -84,12 +88,7 @@ class Cache:
     ) -> None:
         if not isinstance(trusted, bool):
             raise InvalidConfig(f"trusted must be True or False, not {short_repr(trusted)}", field="trusted")
-        limit = bytes_in(max_bytes)
-        if max_bytes is not None and (limit is None or not 1 <= limit < 2**63):
-            raise InvalidConfig(
-                f"max_bytes must be a positive number of bytes, a size such as '500 MB', or None, not {max_bytes!r}",
-                field="max_bytes",
-            )
+        limit = _limit_in(max_bytes, least=1)
         if isinstance(folder, str) and (not folder or "://" in folder):
             raise InvalidConfig(
                 f"cache={folder!r}: name a folder on a disk that is mounted here, such as 'cache'",
@@ -99,7 +98,7 @@ class Cache:
             hint = "write timedelta(hours=12), for example, or None for results that do not expire"
             max_age = validate.seconds("max_age", max_age, positive=True, allow_infinity=True, hint=hint)
         self._max_age = max_age
-        self._max_bytes = None if limit is None else int(limit)
+        self._max_bytes = limit
         self._is_trusted = trusted
         path = os.path.realpath(path_of(folder, "cache"))
         self._folder = folder_at(TrustedPath(path) if trusted else path)
@@ -124,6 +123,98 @@ class Cache:
     def size_bytes(self) -> int:
         """The total size of the results, and of the small notes that the cache keeps beside them."""
         return self._folder.size_bytes()
+
+    def memoize(self, function: F) -> F:
+        """Decorate a function, so that its calls take their results from this cache and store them there.
+
+        A call runs in the caller's thread, without a cluster. It depends on code, globals and files as a task does, and
+        shares its entry with a task that has the same function and arguments. Memoized functions may call each other.
+
+        Parameters
+        ----------
+        function : callable
+            A function, a method or a coroutine function.
+
+        Returns
+        -------
+        callable
+            A function that takes the same arguments. Its `__wrapped__` does not use the cache.
+
+        Raises
+        ------
+        InvalidConfig
+            If it is not callable, is a class, or is a generator function.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> cache = af.Cache(folder.name)
+        >>> @cache.memoize
+        ... def square(x):
+        ...     print("computing")
+        ...     return x * x
+        >>> square(3), square(x=3)
+        computing
+        (9, 9)
+        >>> folder.cleanup()
+        """
+        if type(function) in (classmethod, staticmethod, property):
+            raise InvalidConfig(
+                f"write @cache.memoize below @{type(function).__name__}, directly above the def",
+                field="function",
+            )
+        if not callable(function) or isinstance(function, type):
+            raise InvalidConfig(
+                f"memoize takes a function, not {short_repr(function)}; write @cache.memoize above the def",
+                field="function",
+            )
+        if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+            raise InvalidConfig(
+                f"{name_of(function)}() yields its values, which cannot be stored; return a list instead",
+                field="function",
+            )
+        return cast("F", memoize(function, key_maker_of(self)))
+
+    def table(self, function: Any, *, max_bytes: int | str | None = "10 kB") -> pd.DataFrame:
+        """Return the stored calls of a function with their results, oldest first. It includes those of earlier versions.
+
+        Parameters
+        ----------
+        function : callable or str
+            The function, or its name as in `entries()`.
+        max_bytes : int, str or None
+            A larger result is not loaded. None loads all.
+
+        Returns
+        -------
+        DataFrame
+            A column for each argument; the result, spread as in `Run.table`; `created_at`; the `run_s` that the call took;
+            the `version` of its code and globals; and in `not_loaded` the reason if a result is left out. Only small
+            plain arguments are stored. Others have a short description, and what looks like a secret is masked.
+
+        Examples
+        --------
+        >>> import tempfile, agentflow as af
+        >>> folder = tempfile.TemporaryDirectory()
+        >>> cache = af.Cache(folder.name)
+        >>> @cache.memoize
+        ... def fit(depth, rate=0.5):
+        ...     return {"loss": rate / depth}
+        >>> losses = fit(1), fit(2, rate=0.1)
+        >>> cache.table(fit)[["depth", "rate", "loss"]]
+           depth  rate  loss
+        0      1   0.5  0.50
+        1      2   0.1  0.05
+        >>> folder.cleanup()
+        """
+        from agentflow.cluster.dataframes.cache_table import table_of_calls
+
+        limit = _limit_in(max_bytes, least=0)
+        function = _function_of(function)
+        name = _name_in(function, "table")
+        fn = None if isinstance(function, str) else function
+        return table_of_calls(self._folder, name, fn, math.inf if limit is None else limit)
 
     def entries(self) -> pd.DataFrame:
         """List the results, most recently used first, without loading them.
@@ -166,9 +257,7 @@ class Cache:
         if function is None:
             self._folder.clear()
             return
-        if not isinstance(function, str) and not callable(function):
-            raise InvalidConfig(f"clear takes a function or its name, not {function!r}", field="function")
-        name = function if isinstance(function, str) else name_of(function)
+        name = _name_in(_function_of(function), "clear")
         entries = self._folder.entries_where(lambda entry: entry.function == name)
         self._folder.remove(*[each.entry.key for each in entries])
 
@@ -204,8 +293,7 @@ class Cache:
         ...     len(cluster.outdated(cluster.map, ask, ["a", "b"]))
         0
         """
-        if isinstance(function, TaskHandle):  # `@flow.task` binds the function's name to a handle
-            function = getattr(function.flow.calls.get(function.id), "fn", function)
+        function = _function_of(function)
         if not callable(function):
             raise InvalidConfig(
                 f"accept_edit takes the edited function itself, not {a_kind(function)}", field="function"
@@ -232,6 +320,29 @@ class Cache:
         max_age = "" if self._max_age is None else f", max_age={self._max_age}"
         trusted = ", trusted=True" if self._is_trusted else ""
         return f"Cache({self._folder.path!r}, max_bytes={self._max_bytes}{max_age}{trusted})"
+
+
+def _limit_in(max_bytes: Any, least: int) -> int | None:
+    if max_bytes is None:
+        return None
+    limit = bytes_in(max_bytes)
+    if limit is None or not least <= limit < 2**63:
+        raise InvalidConfig(
+            f"max_bytes must be a positive number of bytes, a size such as '500 MB', or None, not {max_bytes!r}",
+            field="max_bytes",
+        )
+    return int(limit)
+
+
+def _function_of(given: Any) -> Any:
+    """Return the function behind the handle to which `@flow.task` binds its name, and any other value as it is."""
+    return getattr(given.flow.calls.get(given.id), "fn", given) if isinstance(given, TaskHandle) else given
+
+
+def _name_in(function: Any, method: str) -> str:
+    if not isinstance(function, str) and not callable(function):
+        raise InvalidConfig(f"{method} takes a function or its name, not {function!r}", field="function")
+    return function if isinstance(function, str) else name_of(function)
 
 
 def cache_of(given: Any) -> Cache | None:

@@ -2,15 +2,22 @@
 
 import atexit
 import builtins
+import contextlib
 import functools
 import itertools
+import json
 import sys
 import tempfile
 import textwrap
 from pathlib import Path
 from unittest import mock
 
+from msgspec.structs import replace
+
 import agentflow as af
+from agentflow.execution.cache import key_maker, serving
+from agentflow.execution.cache.folder import FORMAT, MARKER, CacheFolder
+from agentflow.execution.fingerprints.value_hash import digest_of
 
 _cells = itertools.count(1)
 
@@ -86,6 +93,28 @@ class Notebook:
         cluster = self.cluster(max_tasks=1)
         cluster.submit(int, cache=af.Option(False)).wait()
         return cluster
+
+
+@contextlib.contextmanager
+def as_release_0_9(cache: Path):
+    """Store results under the keys of release 0.9 within a block, and then mark the folder as upgraded."""
+    present_keys = key_maker.CallKeys.of
+
+    def former_keys(*args):
+        return {
+            task: replace(key, digest=key.former_digests[0], former_digests=(), forms=())
+            if key.digest
+            else key
+            for task, key in present_keys(*args).items()
+        }
+
+    with (
+        mock.patch.object(key_maker.CallKeys, "of", former_keys),
+        mock.patch.object(CacheFolder, "is_upgraded", return_value=True),
+        mock.patch.object(serving, "counted_item", digest_of),
+    ):
+        yield
+    (cache / MARKER).write_text(json.dumps({"format": FORMAT, "upgraded": True}))
 
 
 def observing(cluster):

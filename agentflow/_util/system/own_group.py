@@ -36,7 +36,7 @@ def _is_unlisted(look_up: Callable[[int], object], number: int, listed: Sequence
         return False
 
 
-def has_access_list(file: int | os.PathLike[str]) -> bool:
+def has_access_list(file: int | str | os.PathLike[str]) -> bool:
     """Return whether a file may have an access list. Its group's permissions then stand for named users too."""
     if sys.platform != "linux":
         return True

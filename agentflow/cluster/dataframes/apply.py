@@ -361,6 +361,10 @@ class WithColumns(Wrapper):
         first = len(row) - len(self.names)
         return row[:first], dict(zip(self.names, row[first:], strict=True))
 
+    def only_rearranges(self, item: Any) -> bool:
+        """Return True, unless the tuple is yet to come from another task."""
+        return type(item) is tuple
+
     def __call__(self, row: tuple[Any, ...], /, **constants: Any) -> Any:
         """Call the function."""
         args, kwargs = self.split(row)

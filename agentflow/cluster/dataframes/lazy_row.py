@@ -46,6 +46,10 @@ class WithRow(LikePandas):
         values = np.fromiter(row, object if self.number is None else self.dtype, len(row) - 1)
         return (pd.Series(values, self.columns.view(), self.dtype, row[-1], copy=False),), {}
 
+    def named_parts(self, row: tuple[Any, ...]) -> dict[str, Any]:
+        """Return the values of a row by their columns."""
+        return dict(zip(map(str, self.columns.tolist()), row, strict=False))
+
     def __call__(self, item: tuple[Any, ...], /, args: tuple[Any, ...] = (), **constants: Any) -> Any:
         """Call the function."""
         row = object.__new__(_LazyRow)

@@ -102,7 +102,7 @@ def _revised_tables(
     if isinstance(old.about, bytes) and run.marks is not None:
         table.about = unpack_flow(old.about, old.call_of, None)[0], run.marks
     # An attempt that is still running the old code would store its result under a new key.
-    table.cache = old.cache and old.cache.revised(flow if run.done else None, old.settings)
+    table.cache = _revised_keys(old, flow if run.done else None)
     tables: dict[Key, CallTable] = {payload: table}
 
     namespaces = {fn.__module__: fn.__globals__ for fn in functions_in(code)}
@@ -111,8 +111,16 @@ def _revised_tables(
         old = objects.get(key)
         inner: dict[TaskId, Call | None] = dict(zip(old.position, old.calls, strict=True))
         tables[key] = old.with_calls({task: by_name.call(call, call) for task, call in inner.items() if call})
-        tables[key].cache = old.cache and old.cache.revised(None, old.settings)
+        tables[key].cache = _revised_keys(old, None)
     return tables, flow
+
+
+def _revised_keys(table: CallTable, flow: Workflow | None) -> Any:
+    if table.cache is None:
+        return None
+    from agentflow.execution.cache.key_maker import revised_keys  # a cluster without a cache never imports it
+
+    return revised_keys(table.cache, flow, table.settings)
 
 
 def _store(run: RunProgress, tables: dict[Key, CallTable], flow: Workflow) -> None:

@@ -147,6 +147,10 @@ class Spread(Wrapper):
         """Return the items as positional arguments."""
         return row, {}
 
+    def only_rearranges(self, item: Any) -> bool:
+        """Return True, unless the tuple is yet to come from another task."""
+        return type(item) is tuple
+
     def __call__(self, items: tuple[Any, ...], /, *args: Any, **kwargs: Any) -> Any:
         """Call the function."""
         return self.fn(*items, *args, **kwargs)

@@ -1,4 +1,5 @@
-"""Finds the results that need not be computed again: on disk for `Cluster(cache=...)`, and in an earlier run for `reuse=`.
+"""Finds the results that need not be computed again: on disk for `Cluster(cache=...)` and
+`Cache.memoize`, and in an earlier run for `reuse=`.
 
 Both ask the same two questions. Is it the same call? `execution.fingerprints` answers that. Are the files that it used
 unchanged? `observing` records them as `execution.file_facts`, which are checked at each lookup.
@@ -6,17 +7,22 @@ unchanged? `observing` records them as `execution.file_facts`, which are checked
 This is the top layer of `execution`, and a cluster without `cache=` or `reuse=` never imports it. Workers enter it only
 through `worker_side`, and the process that makes the calls through `checks`.
 
-The *key* of a result combines the fingerprint of its call with the *receipt* of each dependency. A receipt has the digest
-of a value, so a task whose inputs were computed again to the same values keeps its key.
+The *key* of a result combines the fingerprint of its function with the digest of each argument (`key_forms`), by the name of
+its parameter (`parameters`). For the result of another task, that digest comes from its *receipt*. So a call has the same key
+whether a value is given, computed, or computed again. `numbering` keeps equal calls apart, and `former_keys` has the keys of
+earlier releases.
 
 How a run uses the cache:
 
-1. At submission, `keys.KeyMaker` takes the `fingerprints`, with `survey`, which also notes what each call reaches.
+1. At submission, `key_maker` takes the `fingerprints`, with `surveyor` and `survey`, which also notes what each call reaches.
 2. `plan.plan_flow` looks up every task whose dependencies were found too, and `lookup` rejects stale entries. The masters get
    these tasks as completed, and the object store gets a `values.CachedValue` for each: a reference that is loaded on demand.
 3. Workers look up the rest by batch once their inputs exist (`serving.Serving.find`), and store what they compute
    (`Serving.record_all`). They leave each receipt in the object store, beside the value. The entries of a batch are written
    together before it is reported (`pending`). A worker of Dask or Ray writes a large value itself (`far_writes`).
+
+`memoizing` takes the same steps for one call in the caller's thread. Both ways make their entries with `storing`, and keep
+`stored_arguments` in them for `Cache.table`.
 
 An entry may vanish at any time. Its value then counts as lost, and is recomputed like any other lost value.
 

@@ -21,9 +21,11 @@ from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.accepted_variables import VariableChange, notes_accepting, unaccepted_changes
 from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.folder import CacheFolder
-from agentflow.execution.cache.keys import VERSIONS, CallKey, KeyChecksums, Surveyor
+from agentflow.execution.cache.keys import VERSIONS, CallKey, KeyChecksums
 from agentflow.execution.cache.outdated import listed
+from agentflow.execution.cache.parameters import plain_call
 from agentflow.execution.cache.survey import UNNAMED, changed_parts
+from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.versions import (
     Acceptance,
     Version,
@@ -47,7 +49,7 @@ _Edit: TypeAlias = frozenset[tuple[str, int | None, int | None]]
 
 def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> str:
     """Accept the last edit of a function, and return what to tell the user; or raise `InvalidConfig`."""
-    fn = unwrapped(function)
+    fn = plain_call(Call(unwrapped(function))).fn
     name = f"{name_of(fn)}()"
     if not identity_of(fn):
         raise _refusal(name, "it belongs to an installed package, whose version is always compared")
@@ -70,7 +72,8 @@ def accept_edit(folder: CacheFolder, function: Any, max_bytes: int | None) -> st
         raise _refusal(name, f"{change} has changed, which is always compared. To use the results, undo that")
     folder.prepare()
     stored_name = sendable(name_of(fn))
-    notes = [note(acceptance_key(new.digest), Acceptance(old.version.digest, old.in_keys), stored_name)]
+    acceptance = Acceptance(old.version.digest, old.in_keys, old.version.parameters)
+    notes = [note(acceptance_key(new.digest), acceptance, stored_name)]
     # It becomes the most recently used version, since the next edit may come before any run.
     if read_note(folder, key := version_key(new.identity, new.in_key), Version) is None:
         notes.append(note(key, new, stored_name))

@@ -18,6 +18,7 @@ from agentflow.execution.cache.observing.hints import Hints, combined
 from agentflow.execution.cache.observing.memos import detached
 from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observation
 from agentflow.execution.cache.observing.row_facts import with_facts_of_rows
+from agentflow.execution.cache.reasons import CUT_SHORT
 from agentflow.execution.cache.run_facts import RunHints
 from agentflow.execution.cache.serving import NO_KEY, task_at
 from agentflow.execution.fingerprints.argument_strings import unhashed_document
@@ -34,11 +35,14 @@ from agentflow.ids import AttemptId
 
 
 class CallChecks(NamedTuple):
-    """What a call reads from the process that runs it, and the hints for its observation."""
+    """What a call reads from the process that runs it, and the hints for its observation.
+
+    `cache` is the folder in which its result is to be stored; empty if it is observed only for `reuse=`.
+    """
 
     ambient: list[Ambient]
     hints: Hints
-    is_cached: bool = True
+    cache: str = ""
 
 
 def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, CallChecks]:
@@ -54,11 +58,12 @@ def checks_of(orders: Sequence[Order], table: CallTable) -> dict[AttemptId, Call
             continue
         if table.cache and (call := table.cache.calls.get(task_at(table, kind, at), NO_KEY)).digest:
             if (key := id(call.reaches)) not in shared:
-                shared[key] = CallChecks(call.ambient, combined(reach.hints for reach in call.reaches))
+                of_code = combined(reach.hints for reach in call.reaches)
+                shared[key] = CallChecks(call.ambient, of_code, table.cache.path)
             found[attempt] = shared[key]
         elif table.hints and (hints := hints_at(table, at)):
             if (key := id(hints)) not in shared:
-                shared[key] = CallChecks([], combined(hints), is_cached=False)
+                shared[key] = CallChecks([], combined(hints))
             found[attempt] = shared[key]
     return found
 
@@ -69,7 +74,7 @@ def _joint_checks(rows: Sequence[Order], table: CallTable) -> dict[AttemptId, Ca
     if len(distinct) > 1:
         ambient = [each for checks in distinct for each in checks.ambient]
         hints = combined(checks.hints for checks in distinct)
-        distinct = [CallChecks(ambient, hints, is_cached=any(checks.is_cached for checks in distinct))]
+        distinct = [CallChecks(ambient, hints, max(checks.cache for checks in distinct))]
     return {rows[0].attempt: distinct[0]} if distinct else {}
 
 
@@ -134,7 +139,13 @@ class Checker:
         if self._is_batch and (not self._holds_hooks or PATCHES.may_vanish):
             PATCHES.hold(self)
             self._holds_hooks = True
-        return Observation(call, checks.hints, holds_hooks=not self._is_batch)
+        return Observation(
+            call,
+            checks.hints,
+            holds_hooks=not self._is_batch,
+            is_cached=bool(checks.cache),
+            cache=checks.cache,
+        )
 
     def with_findings(
         self,
@@ -146,7 +157,7 @@ class Checker:
     ) -> Any:
         order = running.order
         checks = self._checks[order.attempt]
-        if not checks.is_cached:
+        if not checks.cache:
             return Observed(value, findings) if findings.facts or findings.uncacheable_reason else value
         if observation.program:  # Ctrl-C reaches the whole process group
             running.may_see_cancellation = True
@@ -167,7 +178,7 @@ class Checker:
         """Return the first reason not to cache a result that the call's observation cannot see, or ""."""
         mismatch = end_call(checks.ambient, running.call) if checks.ambient else ""
         if running.may_see_cancellation and not running.is_wanted:
-            return "it may have been cut short by its cancellation"
+            return CUT_SHORT
         reason = running.find_interference()
         if not reason and findings.has_chart and self._settings.is_local:
             reason = rc_params_mismatch(self._settings.rc_params)

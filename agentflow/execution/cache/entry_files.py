@@ -60,6 +60,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         The files that the call read, listed and wrote, and the variables that its libraries looked up; None if no call was observed.
     has_shared_variables : bool
         Whether the call is known to have had the program's own variables, and not copies; see `lost_writes`.
+    arguments : bytes
+        What is kept of the call's arguments; see `stored_arguments`.
+    version_digest : bytes
+        That of its `CallKey`.
     """
 
     key: bytes
@@ -79,6 +83,8 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     call: bytes = b""
     facts: tuple[Fact, ...] | None = None
     has_shared_variables: bool = False
+    arguments: bytes = b""
+    version_digest: bytes = b""
 
 
 class Found(NamedTuple):

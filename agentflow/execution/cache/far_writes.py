@@ -13,9 +13,10 @@ import msgspec
 
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import folder_at
-from agentflow.execution.cache.keys import Surveyor, combine_digests
 from agentflow.execution.cache.private_files import unlink
+from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.values import Packed, new_token, pack
+from agentflow.execution.fingerprints.value_hash import combine_digests
 from agentflow.ids import AttemptId
 from agentflow.serialization.pickling import unpack
 from agentflow.serialization.sent_classes import Classes, reading_inputs

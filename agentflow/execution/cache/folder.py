@@ -44,7 +44,8 @@ from agentflow.objects.value_files import Damaged
 FORMAT: Final = 4
 """Formats 1 and 2 have no packs, and name each entry's file by its key. Format 1 lacks `Entry.facts`.
 
-The entries of format 3 are read as they are. They have no facts about links and environment variables.
+The entries of format 3 are read as they are. They have no facts about links and environment variables, no arguments, and
+the keys of `former_keys`.
 """
 
 MARKER: Final = "agentflow-cache.json"
@@ -117,6 +118,11 @@ class CacheFolder:
         except OSError as error:
             raise InvalidConfig(f"{path} cannot hold a cache: {error}", field="cache") from error
 
+    def prepare_if_missing(self) -> None:
+        """`prepare` the folder if it has been deleted, which is a way to clear it."""
+        if not os.path.isdir(self._values):
+            self.prepare()
+
     def is_upgraded(self) -> bool:
         """Return whether an earlier release may have written some of its entries."""
         try:
@@ -162,10 +168,12 @@ class CacheFolder:
         """Return an entry, or None if it is missing or damaged. It is then the last to be evicted."""
         return self.find_all((key,)).get(key)
 
-    def refresh(self) -> None:
-        """Take note of what other programs have written."""
+    def refresh(self) -> bool:
+        """Take note of what other programs have written, and return whether the packs have changed."""
+        before = self._packs.index
         with suppress(OSError):  # as in `find_all`
             self._packs.refresh()
+        return self._packs.index is not before
 
     def may_hold(self, key: bytes) -> bool:
         """Return False if the folder had no such entry at the last `refresh`. It needs no system call."""
@@ -195,6 +203,15 @@ class CacheFolder:
     def results(self) -> list[Found]:
         """Return the intact entries of tasks, without their values."""
         return self.entries_where(lambda entry: bool(entry.task))
+
+    def calls_of(self, function: str) -> list[Found]:
+        """Return the intact entries of the calls of a function with some name, with their values if those are small."""
+        copies = (
+            copy
+            for copy in self._packs.every_copy()
+            if copy.entry.function == function and copy.entry.task and copy.entry.items is None
+        )
+        return list(self._latest(copies).values())
 
     def entries_where(self, is_wanted: Callable[[Entry], bool]) -> list[Found]:
         """Search all intact entries, and return some without their values."""
@@ -285,12 +302,13 @@ class CacheFolder:
         try:
             check_private(self._packs.folder)
             # Only these are erased. Two programs that write a key at the same time must not erase each other's records.
-            replaced = self._packs.ids_of(records) - {record.id for record in records.values()}
+            earlier = self._packs.ids_of(records) if erases else set[int]()
+            replaced = earlier - {record.id for record in records.values()}
             self._packs.add(list(records.values()))
         except BaseException:
             self.discard(records.values())
             raise
-        if replaced and erases:
+        if replaced:
             self.discard(self._packs.erase(records, replaced))
         with self._tidying:
             self._packs.merge_small()

@@ -38,16 +38,12 @@ def key_to_find(
 ) -> bytes:
     """Return `call.key`, and prepare `find` and `find_all` to look under the call's earlier keys too."""
     key = call.key(inputs, item, at)
-    if key and (call.former_digest or call.digests_of_0_9):
-        digests = filter(None, (call.former_digest, *call.digests_of_0_9))
-        formers = (CallKey(digest, arguments=call.arguments).key(inputs, item, at) for digest in digests)
+    if key and (call.former_digest or call.former_digests):
+        formers = call.former_keys(inputs, item, at)
         if former := next(filter(keys.folder.may_hold, formers), None):
             keys.former_keys[key] = former, call, inputs
-    if key and call.accepted_digests:
-        keys.accepted_keys[key] = [
-            CallKey(digest, arguments=call.arguments).key(inputs, item, at)
-            for digest in call.accepted_digests
-        ]
+    if key and (call.accepted_digests or len(call.forms) > 1):
+        keys.accepted_keys[key] = call.accepted_keys(inputs, item, at)
     return key
 
 
@@ -70,7 +66,7 @@ def find_all(
                 _stale_reasons.clear()
             _stale_reasons[keys.run, key] = reason
         else:
-            hits[key] = _reference(keys, found)
+            hits[key] = reference(keys, found)
     return hits
 
 
@@ -81,7 +77,7 @@ def find_again(keys: RunKeys, key: bytes, digest: bytes) -> CachedValue | None:
     if found is None:
         return None
     knows_its_classes = keys.classes.keys() >= set(found.entry.classes)
-    return _reference(keys, found) if knows_its_classes else None
+    return reference(keys, found) if knows_its_classes else None
 
 
 def find_entries(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) -> dict[bytes, Found]:
@@ -154,7 +150,8 @@ def pop_stale_reason(keys: RunKeys, key: bytes) -> str:
     return _stale_reasons.pop((keys.run, key), "")
 
 
-def _reference(keys: RunKeys, found: Found) -> CachedValue:
+def reference(keys: RunKeys, found: Found) -> CachedValue:
+    """Return a reference to the value of an entry that has no `stale_reason`."""
     entry = found.entry
     classes = {digest: keys.classes[digest] for digest in entry.classes} if entry.classes else None
     receipt = Receipt(entry.digest, entry.token, entry.items, is_hit=True, created=entry.created)

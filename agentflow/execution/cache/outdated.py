@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import zlib
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final, NamedTuple
@@ -15,21 +16,23 @@ from agentflow.core.task_ids import item_id
 from agentflow.execution.cache import lookup
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.keys import (
+    FROM_TASK,
     JOINT,
     CallKey,
     KeyChecksums,
     RunKeys,
-    combine_digests,
     items_key,
     map_receipt,
-    number_inputs,
 )
 from agentflow.execution.cache.lost_writes import LOST_WRITE
+from agentflow.execution.cache.numbering import number_handles
+from agentflow.execution.cache.parameters import parameters_of, plain_call
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
 from agentflow.execution.cache.values import Receipt
 from agentflow.execution.fingerprints.part_names import variable_in
+from agentflow.execution.fingerprints.value_hash import combine_digests, flat_digest
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
 
@@ -85,7 +88,7 @@ class _Forecast:
         elif (digests := self._items_in(source.id)) is not None:
             items = [(item_id(task, at), digest) for at, digest in enumerate(digests)]
         else:
-            if self._has_result(call):
+            if self._has_result(task, call):
                 yield Outdated(task, f"it runs for new items of {source.id!r}", certain=False)
             else:
                 yield Outdated(task, self._changes(task, item_id(task, 0), call, inputs) or _ABSENT)
@@ -100,9 +103,21 @@ class _Forecast:
         if len(found) == len(items):
             self._receipts[task] = found[0] if source is None else map_receipt(found)
 
-    def _has_result(self, call: CallKey) -> bool:
-        earlier = call.former_digest, *call.digests_of_0_9, *call.accepted_digests
-        return not self._calls.isdisjoint((call.digest, *earlier))
+    def _has_result(self, task: TaskId, call: CallKey) -> bool:
+        """Return whether the cache may have a result of a call for some inputs."""
+        forms = (form.digest for form in call.forms[1:])
+        earlier = *forms, *call.former_digests, *call.accepted_digests
+        if not self._calls.isdisjoint((call.digest, *earlier)):
+            return True
+        # Another call may have been given the values that this one takes from tasks.
+        given = plain_call(self._flow.calls[task])
+        new = call.checksums(())
+        return bool(_arguments_with_handles(given)) and any(
+            # Code among those values adds parts, and an edit may have been accepted.
+            (len(call.forms) > 1 or new.parts.items() <= old.parts.items())
+            and not any(_changed_arguments(given.fn, old.arguments, new.arguments, ()))
+            for old in self._checksums.get(call.function, ())
+        )
 
     def _receipt(self, task: TaskId) -> Receipt:
         return self._receipts.get(task) or Receipt()
@@ -123,7 +138,7 @@ class _Forecast:
                 return Outdated(name, f"it runs if it shares your variables, because {reason}", certain=False)
             return Outdated(name, reason or "its entry in the cache is damaged")
         unknown = [at for at, digest in enumerate(inputs) if not digest]
-        if not unknown or not self._has_result(call):
+        if not unknown or not self._has_result(task, call):
             absent = _ABSENT if name == task else f"{_ABSENT} for its item"
             return Outdated(name, self._changes(task, name, call, inputs) or absent)
         if unknown[-1] >= len(call.takes):
@@ -149,6 +164,16 @@ class _Forecast:
     def _calls(self) -> set[bytes]:
         """The calls that have a result for some inputs."""
         return {entry.call for entry in self._entries}
+
+    @cached_property
+    def _checksums(self) -> dict[str, list[KeyChecksums]]:
+        """Those of the entries, by the name of their function."""
+        found: dict[str, list[KeyChecksums]] = {}
+        for entry in self._entries:
+            if entry.facts is not None:
+                checksums = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums)
+                found.setdefault(entry.function, []).append(checksums)
+        return found
 
     @cached_property
     def _latest(self) -> dict[tuple[TaskId, str | None, str | None], Entry]:
@@ -189,10 +214,9 @@ def changes_since(entry: Entry, call: CallKey, inputs: Sequence[bytes], given: C
     ]
     # Another function or file is an argument that differs too, but its name says more.
     unnamed: set[int | str] = {0} if changes else set()
-    # Handles are numbered through all arguments, so one more changes each later one.
-    if len(old.inputs) != len(inputs):
-        arguments: list[tuple[int | str, Any]] = [*enumerate(given.args, 1), *given.kwargs.items()]
-        unnamed.update(which for which, value in arguments if _has_handles(value))
+    given = plain_call(given)
+    if len(old.inputs) != len(inputs):  # that is named below
+        unnamed |= _arguments_with_handles(given)
     changes += _changed_arguments(given.fn, old.arguments, new.arguments, unnamed)
     if len(old.inputs) != len(inputs):
         changes.append(Change("its dependencies changed"))
@@ -211,9 +235,10 @@ def listed(changes: Sequence[str]) -> str:
     return ", ".join(changes[:NAMED]) + more
 
 
-def _has_handles(argument: Any) -> bool:
-    _, tasks = number_inputs(Call(print, (argument,)), is_map=False)
-    return bool(tasks)
+def _arguments_with_handles(call: Call) -> set[int | str]:
+    """Return the keywords, and the positions from 1, of the arguments that hold results of other tasks."""
+    arguments: list[tuple[int | str, Any]] = [*enumerate(call.args, 1), *call.kwargs.items()]
+    return {which for which, value in arguments if number_handles(value)[1]}
 
 
 def _changed_arguments(
@@ -221,11 +246,20 @@ def _changed_arguments(
 ) -> Iterator[Change]:
     """Compare the checksums of two calls' arguments, by keyword or by position from 1. Position 0 is the function."""
     parameters = _positional_parameters(fn)
+    own = parameters_of(fn, flat_digest)
+    defaults: dict[int | str, int] = {name: zlib.crc32(each) for name, each in own.defaults.items() if each}
     before, after = ({parameters.get(which, which): which for which in each} for each in (old, new))
     for name in before | after:
         was, now = before.get(name), after.get(name)
-        is_equal = was is not None and now is not None and old[was] == new[now]
-        if now in unnamed or (is_equal and was == now):
+        # The result of a task may equal any value, and a change of it is named elsewhere.
+        checksums = {each[which] for each, which in ((old, was), (new, now)) if which is not None}
+        if was is None or now is None:
+            is_equal = False
+            is_same = name in defaults and checksums <= {defaults[name], FROM_TASK}
+        else:
+            is_equal = len(checksums) == 1
+            is_same = (is_equal and (was == now or name in own.keywords)) or (FROM_TASK in checksums)
+        if now in unnamed or is_same:
             continue
         if name == JOINT:  # the size itself is in no key
             yield Change(f"batch_size= was {'removed' if now is None else 'added'}")

@@ -70,6 +70,11 @@ class PackSet:
         self._damaged: frozenset[str] = frozenset()
 
     @property
+    def index(self) -> PackIndex:
+        """The index of the packs when they were last listed."""
+        return self._index
+
+    @property
     def size_bytes(self) -> int:
         """The size of the packs and their values when they were last listed, including erased entries."""
         return sum(pack.size + pack.file_size for pack in self._index.packs.values())

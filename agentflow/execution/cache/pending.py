@@ -25,6 +25,7 @@ from agentflow.errors import InvalidConfig, StorageFailed
 from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.lookup import stale_reason
 from agentflow.execution.cache.packs import Record
+from agentflow.execution.cache.storing import why_unwritten
 from agentflow.execution.cache.survey import CodeWatch
 from agentflow.execution.cache.unstored import warnings_about
 from agentflow.execution.cache.values import Receipt, put_receipt, receipt_of
@@ -179,10 +180,3 @@ def _guard(staged: Mapping[bytes, Staged]) -> Iterable[CodeWatch]:
     for watch, entries in guarded.items():
         watch.guard(entries)
     return guarded
-
-
-def why_unwritten(error: Exception, path: str) -> str:
-    """Return the `Receipt.unstored_reason` for an error in writing to the cache."""
-    if isinstance(error, FileNotFoundError):
-        return f"its worker does not see the folder {path}"
-    return f"its worker cannot write to {path} ({error})"

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling import TaskDependencyGraph, TriggerRule, Workflow
 from agentflow.execution.cache import lookup
-from agentflow.execution.cache.keys import KeyMaker, RunKeys
+from agentflow.execution.cache.key_maker import KeyMaker
+from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.values import CachedValue, Receipt
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.execution.task_context.caller_settings import CallerSettings

@@ -108,7 +108,7 @@ def is_mine(status: os.stat_result) -> bool:
     return sys.platform == "win32" or status.st_uid == os.geteuid()
 
 
-def _is_private(file: int | Path, status: os.stat_result) -> bool:
+def _is_private(file: int | str, status: os.stat_result) -> bool:
     """Return whether only this user can write a file. Windows has access lists instead, which are not checked."""
     if sys.platform == "win32":
         return True
@@ -120,9 +120,9 @@ def _is_private(file: int | Path, status: os.stat_result) -> bool:
 
 def check_private(folder: str) -> None:
     """Raise `InvalidConfig` unless only this user can write to a folder."""
-    path = Path(folder)
-    status = path.stat()
-    if type(folder) is not TrustedPath and not _is_private(path, status):
+    status = os.stat(folder)
+    if type(folder) is not TrustedPath and not _is_private(folder, status):
+        path = Path(folder)
         if is_mine(status):
             fact = f"others can write to {path}"
             advice = "run chmod -R go-rwx on it if you trust what is there, or name another folder"

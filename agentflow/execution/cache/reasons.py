@@ -19,6 +19,7 @@ RETURNED_WORKFLOW: Final = "it returned a workflow, whose tasks are cached inste
 APPENDS: Final = "it appends to {path}"
 WAITS_FOR_UNCACHED: Final = "it waits for {task!r}, which is not cached"
 LACKED_INPUTS: Final = "it ran without the results of some dependencies"
+CUT_SHORT: Final = "it may have been cut short by its cancellation"
 REDEFINED: Final = "its run was retried with redefined code"
 CHANGED: Final = "{part} changed after the task was submitted"
 WRITTEN: Final = "{part} is changed by the call, and would not be by a cached result"

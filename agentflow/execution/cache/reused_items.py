@@ -10,10 +10,9 @@ from typing import Any
 
 from agentflow.core.control.commands import TaskKind
 from agentflow.core.nodes.messages import Order
-from agentflow.execution.cache.keys import combine_digests
 from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.fingerprints.files import File
-from agentflow.execution.fingerprints.value_hash import digest_of
+from agentflow.execution.fingerprints.value_hash import combine_digests, digest_of
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.ids import AttemptId
 from agentflow.objects.base import ObjectStore

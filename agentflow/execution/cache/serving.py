@@ -7,51 +7,50 @@ Both happen in the worker itself, whatever runs its calls, so an executor needs 
 from __future__ import annotations
 
 import functools
-import math
-import os
 import time
-import zlib
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 import msgspec
 
-from agentflow._util.text import a_kind, shorten
 from agentflow.core.control.commands import CALLS, TaskKind
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.nodes.order_range import columns_of
 from agentflow.core.scheduling.handles import Call
 from agentflow.core.task_ids import ParsedId, item_position
-from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.errors import ObjectLost
 from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.far_writes import Written
-from agentflow.execution.cache.file_digests import changed_file
 from agentflow.execution.cache.folder import record_of_written
+from agentflow.execution.cache.key_forms import counted_item, is_counted
 from agentflow.execution.cache.keys import (
     CallKey,
-    KeyChecksums,
     RunKeys,
-    Surveyor,
-    combine_digests,
     items_key,
     map_receipt,
 )
 from agentflow.execution.cache.lost_writes import notes_of_lost_write
 from agentflow.execution.cache.observing.observation import Findings
-from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged, why_unwritten
+from agentflow.execution.cache.pending import BatchStart, PendingEntries, Staged
+from agentflow.execution.cache.storing import (
+    ResultDigest,
+    Unstorable,
+    digest_of_result,
+    entry_of_call,
+    stage,
+    why_not_code,
+    why_not_value,
+    write_notes,
+)
 from agentflow.execution.cache.survey import CodeWatch
+from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.unstored import NoneTally
-from agentflow.execution.cache.values import CachedValue, Receipt, new_token, pack, put_receipt, receipt_of
-from agentflow.execution.cache.versions import Note
-from agentflow.execution.file_facts.facts import ABSENT, Aspect, Fact
-from agentflow.execution.file_facts.paths import is_within
-from agentflow.execution.fingerprints.cache_key import ignored_by_task
-from agentflow.execution.fingerprints.value_hash import digest_of
+from agentflow.execution.cache.values import CachedValue, Receipt, put_receipt, receipt_of
+from agentflow.execution.fingerprints.value_hash import combine_digests, digest_of
 from agentflow.execution.module_variables.digests import ENVIRONMENT
 from agentflow.execution.placement.function_placement import FunctionPlacement, Variables
 from agentflow.execution.reach.wrappers import unwrapped
@@ -217,6 +216,9 @@ class Serving:
             found = self._reference(attempt)
         else:
             found = lookup.find(keys, items_key(source))
+            # The digests that release 0.9 has stored lead only to former keys, so the items are listed once more.
+            if found and not all(map(is_counted, filter(None, found.receipt.items or ()))):
+                return None
         if found is None:
             return None
         call, inputs, items = self._calls[at], self._inputs(at), found.receipt.items or ()
@@ -329,11 +331,7 @@ class Serving:
         call = self._calls[at]
         if call.digest and id(call.reaches) not in self._lost_writes:
             self._lost_writes.add(id(call.reaches))
-            self._write_notes(notes_of_lost_write(call.function, call.checksums(()).parts))
-
-    def _write_notes(self, notes: Sequence[Note]) -> None:
-        with suppress(OSError, InvalidConfig):  # writing the results reports it
-            self._keys.folder.write_all(notes, self._keys.max_bytes)
+            write_notes(self._keys, notes_of_lost_write(call.function, call.checksums(()).parts))
 
     def withdraw(self, pending: PendingEntries) -> None:
         """Take back the entries of `record_all`, because the attempts failed after all."""
@@ -368,32 +366,20 @@ class Serving:
             self.note_lost_write(at)
         call, inputs = self._calls[at], self._inputs(at)
         value = _written(result) or self._plain(result)  # what was written need not be fetched
-        digest, files, is_built_in = self._digest(value)
+        hashed = self._digest(value)
         key = call.key(inputs, *self._item(at))
         if not key or self._missing[at]:
-            return Receipt(digest, unstored_reason=self._why_no_key(at, inputs))
+            return Receipt(hashed.digest, unstored_reason=self._why_no_key(at, inputs))
         code = self._codes.get(id(call.reaches)) or self._check(at, secs)
+        is_chunk = code.is_chunk and type(value) is not Written
+        is_none = all(item is None for item in value) if is_chunk else value is None
         reason = code.uncacheable_reason or findings.uncacheable_reason
-        if reason := reason or _why_not_value(value, findings, code):
+        if reason := reason or why_not_value(code.fn, findings, is_none=is_none):
             stale_reason = lookup.pop_stale_reason(self._keys, key)
-            return Receipt(digest, unstored_reason=reason, stale_reason=stale_reason)
-        if findings.settings and (new := set(findings.settings) - self._keys.noted_settings):
-            self._keys.noted_settings.update(new)
-            self._write_notes([(Entry(key, made, created=time.time()), [b""]) for key, made in new])
-        checksums = KeyChecksums(code.parts, call.arguments, tuple(map(zlib.crc32, inputs)))
-        entry = Entry(
-            key=key,
-            digest=digest,
-            secs=secs,
-            files=files,
-            checksums=msgspec.msgpack.encode(checksums),
-            call=call.digest,
-            versions=(self._keys.chart_version,) if findings.has_chart else (),
-            facts=_undeclared(tuple(findings.facts), files, call) if findings.facts else (),
-            has_shared_variables=not findings.had_copies,
-        )
+            return Receipt(hashed.digest, unstored_reason=reason, stale_reason=stale_reason)
+        entry = entry_of_call(self._keys, call, key, inputs, code.parts, hashed, secs, findings)
         fn_to_warn_of = None if value is None else code.fn
-        return _Storable(entry, value, code.guards, fn_to_warn_of, is_built_in)
+        return _Storable(entry, value, code.guards, fn_to_warn_of, hashed.is_built_in)
 
     def _examine_items(self, at: int, result: Any) -> Receipt | _Storable:
         call, (_, source) = self._calls[at], self._source(at)
@@ -407,7 +393,7 @@ class Serving:
             if not digest and source.token:  # an incomparable item is known by its place in a cached list
                 digest = digest_of(source.token, position)
             counts[digest] += 1
-            digests.append(digest and digest_of(digest, counts[digest]))
+            digests.append(digest and counted_item(digest, counts[digest]))
             files.update(inside)
         if not (key := items_key(source)):
             return Receipt(items=tuple(digests))
@@ -448,78 +434,42 @@ class Serving:
                 watches = [
                     watch for watch in watches if not (changes[watch] and unwrapped(watch.code) in snapshot)
                 ]
-        has_copies = self._has_copies(at)
+        reason = why_not_code(self._keys, call, watches, secs, self._ended, has_copies=self._has_copies(at))
         code = _CheckedCode(
             fn=fn,
             is_chunk=isinstance(fn, InBatches),
-            uncacheable_reason=self._why_not_code(call, watches, secs, has_copies=has_copies),
+            uncacheable_reason=reason,
             parts=call.checksums(()).parts,
             guards=[watch for watch in watches if not watch.is_frozen],
         )
         return self._codes.setdefault(id(call.reaches), code)
 
-    def _why_not_code(self, call: CallKey, watches: list[CodeWatch], secs: float, *, has_copies: bool) -> str:
-        for reach in call.reaches:
-            watch = reach.watch if reach.watch in watches else None
-            file = changed_file(reach.files, self._keys.folder)
-            if part := file or (watch and watch.change(secs, self._ended)):
-                is_own = not (file or has_copies) and watch and watch.is_own_change(part)
-                return (reasons.WRITTEN if is_own else reasons.CHANGED).format(part=part)
-            # A write to a copy is lost anyway, and has a warning of its own.
-            always_written = "" if has_copies else reach.written_variable
-            if part := always_written or (watch and watch.written_variable):
-                return reasons.WRITTEN.format(part=part)
-        return ambient_mismatch(call.ambient)
-
-    def _digest(self, value: Any) -> tuple[bytes, tuple[tuple[bytes, bytes], ...], bool]:
-        """Return the digest of a value, empty if it is incomparable, its files, and whether it is all built-in data."""
-        if type(value) is Written:
-            return value.entry.digest, (), False
-        surveyor = self._surveyor = self._surveyor or Surveyor(self._keys.folder)
-        data, code, is_built_in = surveyor.of_value(value)
-        if not code:
-            return combine_digests([data]), (), is_built_in
-        known = self._keys.class_digests
-        digests = [known.get(id(piece)) or surveyor.code_mark(piece)[1] for piece in code]
-        files = [file for piece in code if id(piece) not in known for file in surveyor.reach(piece).files]
-        return combine_digests([data, *digests]), tuple(files), False
+    def _digest(self, value: Any) -> ResultDigest:
+        self._surveyor = self._surveyor or Surveyor(self._keys.folder)
+        return digest_of_result(self._keys, self._surveyor, value)
 
     def _stage(self, at: int, storable: _Storable, result: Any, created: float) -> Receipt:
         """Pickle the plain value of a result for the cache, and return its receipt."""
         entry, value, guards, fn, is_built_in = msgspec.structs.astuple(storable)
         keys = self._keys
-        written = value if type(value) is Written else None
-        token = written.entry.token if written else new_token()
         stale_reason = lookup.pop_stale_reason(keys, entry.key)
         try:
-            packed = written.packed if written else pack(value, keys.class_digests, is_built_in=is_built_in)
-        except Exception as error:
-            reason = f"its result, {a_kind(value)}, cannot be pickled ({shorten(str(error), 200)})"
-            return _unstored_receipt(entry, reason, stale_reason)
-        whole = msgspec.structs.replace(
-            entry,
-            digest=entry.digest or token,  # an incomparable value equals only itself
-            token=token,
-            run=keys.run,
-            workflow=self._workflow,
-            task=self._ids[at],
-            function=self._calls[at].function,
-            created=created,
-            versions=entry.versions + packed.versions,
-            classes=packed.classes,
-        )
-        try:
-            if written is None:
-                record = keys.folder.stage(whole, packed.parts, keys.max_bytes)
-            elif (record := record_of_written(whole, written.size)).size > (keys.max_bytes or math.inf):
-                record = None
-        except (OSError, InvalidConfig) as error:
-            return _unstored_receipt(entry, why_unwritten(error, keys.path), stale_reason)
-        if record is None:
-            reason = f"its result is larger than the cache's limit of {keys.max_bytes:,} bytes"
-            return _unstored_receipt(entry, reason, stale_reason)
+            whole, record = stage(
+                keys,
+                entry,
+                value,
+                is_built_in=is_built_in,
+                workflow=self._workflow,
+                task=self._ids[at],
+                function=self._calls[at].function,
+                created=created,
+            )
+        except Unstorable as error:
+            return Receipt(
+                entry.digest, items=entry.items, unstored_reason=str(error), stale_reason=stale_reason
+            )
         attempt = self._attempts[at]
-        receipt = Receipt(whole.digest, token, entry.items, stale_reason=stale_reason)
+        receipt = Receipt(whole.digest, whole.token, entry.items, stale_reason=stale_reason)
         self._staged[entry.key] = Staged(record, attempt, receipt, fn, guards, self._ended)
         if type(result) is EngineValue:
             cached = CachedValue(receipt, keys.path, entry.key, classes=keys.classes)
@@ -577,34 +527,5 @@ def _has_submitted_modules(placement: FunctionPlacement) -> bool:
     return placement.is_as_submitted and placement.offered is not None and placement.asked != "auto"
 
 
-def _unstored_receipt(entry: Entry, reason: str, stale_reason: str) -> Receipt:
-    return Receipt(entry.digest, items=entry.items, unstored_reason=reason, stale_reason=stale_reason)
-
-
-def _why_not_value(value: Any, findings: Findings, code: _CheckedCode) -> str:
-    is_chunk = code.is_chunk and type(value) is not Written
-    is_none = all(item is None for item in value) if is_chunk else value is None
-    is_for_effect = is_none and not findings.is_among_values
-    if is_for_effect and not any(
-        fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts
-    ):
-        return reasons.RETURNED_NONE
-    is_random = findings.randomness and "random" not in ignored_by_task(code.fn)
-    return findings.randomness if is_random else ""
-
-
 def _written(value: Any) -> Written | None:
     return value.written if type(value) is EngineValue and type(value.written) is Written else None
-
-
-def _undeclared(
-    facts: Sequence[Fact], files: Sequence[tuple[bytes, bytes]], call: CallKey
-) -> tuple[Fact, ...]:
-    """Drop the facts about the `files` of a result and of its call. They count by their contents, and not by their stamps."""
-    of_call = [file for reach in call.reaches for file in reach.files]
-    declared = {os.fsdecode(path) for path, _ in (*files, *of_call)}
-    return tuple(
-        fact
-        for fact in facts
-        if fact.aspect is Aspect.METADATA or not is_within(os.fsdecode(fact.path), declared)
-    )

@@ -444,6 +444,21 @@ class CodeWatch:
             self._checked_at = max(began, self._checked_at)
         return self._change
 
+    @property
+    def may_be_kept(self) -> bool:
+        """Whether `is_current` tells all that a new survey would, and the code holds no large variable alive."""
+        has_state = self._memos or self._written or self._set_up.initial
+        return not has_state and (self.is_frozen or self._cost < CHEAP_SECS)
+
+    def is_current(self) -> bool:
+        """Return whether code that `may_be_kept` has its digest at this moment. It records nothing."""
+        if self._change or not (self._bound.are_same(self._functions) and self._bound.are_files_same()):
+            return False
+        return (
+            self.is_frozen
+            or Survey(Budget(math.inf), self._folder).digest_or_empty(self.code) == self._digest
+        )
+
     def is_own_change(self, part: str) -> bool:
         """Return whether the code itself writes the variable that has changed, and the program is not suspected of that."""
         name = variable_in(part)

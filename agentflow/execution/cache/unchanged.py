@@ -15,11 +15,13 @@ from collections.abc import Callable, Mapping
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.batch_sizes import tasks_with_batch_size
 from agentflow.errors.tracebacks import level_of_caller
-from agentflow.execution.cache.keys import JOINT, CallDigests, CallKey, combine_digests, number_inputs
+from agentflow.execution.cache.keys import JOINT, CallKey
+from agentflow.execution.cache.numbering import CallNumbers, number_inputs
 from agentflow.execution.cache.plan import in_order
 from agentflow.execution.fingerprints.calls import Fingerprint, Fingerprinter
-from agentflow.execution.fingerprints.value_hash import digest_of
+from agentflow.execution.fingerprints.value_hash import combine_digests, digest_of
 from agentflow.execution.submission.marks import NO_MARK, CodeMarks, is_readable, marks_of
+from agentflow.execution.submission.repeats import Repeats
 from agentflow.ids import TaskId
 
 
@@ -107,7 +109,7 @@ class _Keys:
         self.map_keys: dict[TaskId, bytes] = {}
         """The keys of the dynamic maps apart from their items."""
         sources = {task: source.id for task, source in flow.expansions.items()}
-        digests, calls = CallDigests(), dict[TaskId, CallKey]()
+        numbers, calls = CallNumbers(Repeats().number), dict[TaskId, CallKey]()
         ids, dependencies, _ = flow.parts()
         joint = tasks_with_batch_size(flow)
         for task, before in zip(ids, dependencies, strict=True):
@@ -122,8 +124,9 @@ class _Keys:
             if call.has_handles and fingerprinter.data_digest(call) == found.data:
                 found = found._replace(data=fingerprinter.data_digest(unnamed) or found.data)
             seed = JOINT.encode() if task in joint else marks.get("seeds", {}).get(task, b"")
-            digest, after = digests.add(task, found, takes, before, sources.get(task), seed)
-            calls[task] = CallKey(digest, takes=takes, after=after)
+            identity = found.data + seed + found.code
+            number, after = numbers.add(task, identity, takes, before, sources.get(task))
+            calls[task] = CallKey(digest_of(identity, number), takes=takes, after=after)
         for task, _, rule in in_order(flow):
             if (known := calls.get(task)) is not None:
                 taken = [self.keys.get(parent, b"") for parent in known.takes]

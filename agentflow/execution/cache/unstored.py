@@ -18,7 +18,9 @@ SLOW_MAP_SECS: Final = 2.0
 """A warning that a map repeats its calls needs at least these times, for a typical call and for all together."""
 
 
-def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> tuple[TaskWarning, ...]:
+def warnings_about(
+    fn: Any, reason: str, warned: set[tuple[str, str, int]], opt_out: str = "pass cache=False"
+) -> tuple[TaskWarning, ...]:
     """Return the warning, at its definition, that a function's result was not stored, unless it is in `warned`."""
     kind, variable = classify(reason)
     if kind is ReasonKind.INTENDED:
@@ -35,9 +37,7 @@ def warnings_about(fn: Any, reason: str, warned: set[tuple[str, str, int]]) -> t
             # Ignoring a prompt or a model would store the wrong results.
             reason += ", so the results may be mixed. Pass it as an argument, which each call gets as it was at submission"
         reason += f". {how_to_ignore(variable)}"
-    text = (
-        f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, pass cache=False"
-    )
+    text = f"{name}() is not stored in the cache: {reason}. If it is meant to run every time, {opt_out}"
     return (warning_at(fn, text, classes),)
 
 

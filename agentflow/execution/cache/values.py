@@ -87,18 +87,14 @@ class CachedValue(CachedResult, frozen=True, array_like=True):
         """Return a private copy of the value, which is that of `attempt`, or raise `ObjectLost`."""
         if self.parts is not None:
             return [part.load(attempt) for part in self.parts]
-        token = _classes.set(self.classes or {})
         try:
             packed = self.packed or folder_at(self.folder).packed_value(self.key, self.receipt.digest)
-            # It becomes the memory of the value's arrays, which must be writable.
-            return unpack_value(bytearray(packed) if type(packed) is bytes else packed)
+            return unpack_with(packed, self.classes or {})
         except (Damaged, Unpicklable) as error:
             folder_at(self.folder).remove(self.key)
             raise lost(("value", attempt), f"cannot be read from the cache ({error})") from None
         except OSError:
             raise lost(("value", attempt), f"is not in the cache in {self.folder} any more") from None
-        finally:
-            _classes.reset(token)
 
     def put(self, objects: ObjectStore, attempt: AttemptId) -> int:  # noqa: D102
         size = 0
@@ -176,6 +172,16 @@ def pack(value: Any, digests: Mapping[int, bytes], *, is_built_in: bool = False)
     installed = [name for name in packages if name not in sys.stdlib_module_names and name != "agentflow"]
     versions = map(version_of, sorted(installed))
     return Packed(parts, tuple(versions), tuple(classes))
+
+
+def unpack_with(packed: Any, classes: Mapping[bytes, type]) -> Any:
+    """Unpickle a value, given the classes that it refers to by their digests. Raises like `unpack_value`."""
+    token = _classes.set(classes)
+    try:
+        # It becomes the memory of the value's arrays, which must be writable.
+        return unpack_value(bytearray(packed) if type(packed) is bytes else packed)
+    finally:
+        _classes.reset(token)
 
 
 def _class_with(digest: bytes) -> type:

@@ -18,9 +18,9 @@ import sys
 import time
 import types
 import zlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
@@ -30,6 +30,7 @@ from agentflow.core.scheduling.signatures import name_of
 from agentflow.errors import InvalidConfig
 from agentflow.execution.cache.entry_files import Entry
 from agentflow.execution.cache.folder import CacheFolder
+from agentflow.execution.cache.parameters import Parameters, parameters_of
 from agentflow.execution.cache.survey import Reach, Survey, parts_of
 from agentflow.execution.fingerprints.cache_key import version_declared
 from agentflow.execution.fingerprints.calls import Fingerprinter
@@ -41,6 +42,7 @@ from agentflow.execution.reach.wrappers import Wrapper, unwrapped
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.cells import program_path
 from agentflow.introspection.code_reading import reading_of
+from agentflow.introspection.memoized import without_memoize
 from agentflow.objects.value_files import Damaged
 
 _T = TypeVar("_T")
@@ -72,6 +74,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
         The `KeyChecksums.parts` by which its results are recognized.
     files, declared : bytes
         The digests of the `File`s that it reaches, and of the versions that `cache_key` declares.
+    parameters : Parameters, optional
+        Those of the function. Release 0.9 did not store them.
     """
 
     identity: bytes
@@ -82,6 +86,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     parts_in_entry: dict[str, int]
     files: bytes
     declared: bytes
+    parameters: Parameters | None = None
 
     def change_beyond_edit(self, earlier: Version) -> str:
         """Name a difference that cannot be accepted, or return ""."""
@@ -95,10 +100,32 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
 # Stored in the cache as an array: the order of its fields must stay.
 class Acceptance(msgspec.Struct, frozen=True, array_like=True):
-    """Says that a version has the results of an `earlier` one. `in_keys` pairs that one's `wrappers` and `in_key`."""
+    """Says that a version has the results of an `earlier` one.
+
+    `in_keys` pairs that one's `wrappers` and `in_key`. Its `parameters` have named the arguments in its keys.
+    """
 
     earlier: bytes
     in_keys: list[tuple[bytes, bytes]]
+    parameters: Parameters | None = None
+
+    def in_keys_with(self, wrappers: bytes) -> list[bytes]:
+        """Return the `in_key` of the earlier version under some wrappers."""
+        return [in_key for each, in_key in self.in_keys if each == wrappers] if wrappers else [self.earlier]
+
+
+class Edit(NamedTuple):
+    """The `code` of a call's fingerprint before an accepted edit, and the parameters of its function then, if they count."""
+
+    code: bytes
+    parameters: Parameters | None
+
+
+class Met(NamedTuple):
+    """The key of a function's `Version`, and its accepted edits, latest first."""
+
+    key: bytes = b""
+    edits: Sequence[Edit] = ()
 
 
 class Versions:
@@ -110,38 +137,40 @@ class Versions:
     def __init__(self, folder: CacheFolder, *, is_used: bool) -> None:
         self._folder, self._is_used = folder, is_used
         self._new: list[Note] = []
-        self._met: dict[tuple[int, Fingerprinter], tuple[bytes, list[bytes]]] = {}
+        self._met: dict[tuple[int, Fingerprinter], Met] = {}
 
-    def meet(
-        self, call: Call, fingerprinter: Fingerprinter, reaches: Iterable[Reach]
-    ) -> tuple[bytes, list[bytes]]:
-        """Add the function of a comparable call.
-
-        Return the key of its `Version`, and the `code` of the call's fingerprint before each accepted edit, latest first.
-        """
+    def meet(self, call: Call, fingerprinter: Fingerprinter, reaches: Iterable[Reach]) -> Met:
+        """Add the function of a comparable call."""
         code = call.fn
         while type(code) is functools.partial:  # its arguments are hashed with those of the call
             code = code.func
         if (key := (id(code), fingerprinter)) not in self._met:
             self._met[key] = self._meet(code, fingerprinter, reaches)
-        version, in_keys = self._met[key]
-        return version, [fingerprinter.code_with(call, code, in_key) for in_key in in_keys]
+        met = self._met[key]
+        if not met.edits:
+            return met
+        edits = [edit._replace(code=fingerprinter.code_with(call, code, edit.code)) for edit in met.edits]
+        return Met(met.key, edits)
 
-    def _meet(
-        self, code: Any, fingerprinter: Fingerprinter, reaches: Iterable[Reach]
-    ) -> tuple[bytes, list[bytes]]:
+    def _meet(self, code: Any, fingerprinter: Fingerprinter, reaches: Iterable[Reach]) -> Met:
+        """Return the edits with the `in_key` of the function in place of their `code`."""
         if not (identity := identity_of(unwrapped(code))):
-            return b"", []
+            return Met()
         key = version_key(identity, fingerprinter.code_mark(code)[1])
         # Describing a wrapped function hashes it a second time, so that is done only once for a folder.
         if (version := read_note(self._folder, key, Version, is_used=self._is_used)) is None:
             try:
                 version = describe(code, fingerprinter, reaches)
             except Incomparable:  # another thread has changed it, so its results will not be stored either
-                return b"", []
+                return Met()
             self._new.append(note(key, version, sendable(name_of(code))))
-        accepted = (pair for each in acceptances(self._folder, version.digest) for pair in each.in_keys)
-        return key, [in_key for wrappers, in_key in accepted if wrappers == version.wrappers]
+        edits = [
+            # A wrapper passes the arguments on in its own way.
+            Edit(in_key, None if version.wrappers else each.parameters)
+            for each in acceptances(self._folder, version.digest)
+            for in_key in each.in_keys_with(version.wrappers)
+        ]
+        return Met(key, edits)
 
     def store(self, max_bytes: int | None) -> None:
         """Write the versions that are new."""
@@ -151,8 +180,17 @@ class Versions:
                 self._folder.write_all(self._new, max_bytes)
 
 
+def is_unedited(folder: CacheFolder, key: bytes) -> bool:
+    """Return whether `Versions.meet` would find the version with this key, and no accepted edit. It counts as used."""
+    if not key:  # a library's function has no versions
+        return True
+    version = read_note(folder, key, Version)
+    return version is not None and not any(acceptances(folder, version.digest))
+
+
 def identity_of(fn: Any) -> bytes:
     """Return a digest of where a function is defined, which an edit keeps; empty for a library's function."""
+    fn = without_memoize(fn)
     if installed_name(fn) or not is_code(fn):
         return b""
     if inspect.isroutine(fn) and hasattr(fn, "__self__"):
@@ -192,6 +230,7 @@ def describe(code: Any, fingerprinter: Fingerprinter, reaches: Iterable[Reach]) 
         parts_in_entry={name: in_entry[name] for name in own if name in in_entry},
         files=digest_of(files),
         declared=digest_of(ascii(declared)),
+        parameters=parameters_of(without_memoize(fn), fingerprinter.value_digest),
     )
 
 
@@ -260,8 +299,6 @@ def acceptances(folder: CacheFolder, digest: bytes) -> Iterator[Acceptance]:
 
 def read_note(folder: CacheFolder, key: bytes, kind: type[_T], *, is_used: bool = True) -> _T | None:
     """Return the value of a note, if the folder had it at its last `refresh`."""
-    if not folder.may_hold(key):
-        return None
     found = folder.find_all([key], is_used=is_used, refreshes=False).get(key)
     if found is None:
         return None

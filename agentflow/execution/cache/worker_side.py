@@ -15,6 +15,7 @@ from agentflow.core.scheduling import Workflow
 from agentflow.errors import AgentflowError, Unpicklable
 from agentflow.execution.cache.checks import BatchChecks, checks_of, hints_at
 from agentflow.execution.cache.far_writes import FarFolder
+from agentflow.execution.cache.key_maker import maker_of
 from agentflow.execution.cache.observing.observation import PATCHES, Findings
 from agentflow.execution.cache.pending import PendingEntries, start_of
 from agentflow.execution.cache.run_facts import RunHints, findings_of, keep_findings
@@ -117,9 +118,12 @@ class CacheOfWorker(WorkerCache):
             facts_of_rows=(),
             is_among_values=any(value is not None for value in values),
         )
-        if not findings.facts_of_rows:
-            return [common] * len(values)
-        return [replace(common, facts=(*common.facts, *own)) for own in findings.facts_of_rows]
+        own_facts = findings.facts_of_rows or [()] * len(values)
+        own_arguments = findings.arguments or [b""] * len(values)
+        return [
+            replace(common, facts=(*common.facts, *facts), arguments=(arguments,))
+            for facts, arguments in zip(own_facts, own_arguments, strict=True)
+        ]
 
     def record(
         self,
@@ -154,5 +158,5 @@ class CacheOfWorker(WorkerCache):
         if parent.cache is not None:
             # The survey must meet the readers with their hooks, as the calls will.
             with PATCHES.held(lingers=True):
-                table.cache = parent.cache.maker().of_flow(flow, parent.settings)
+                table.cache = maker_of(parent.cache).of_flow(flow, parent.settings)
             table.cache.run = parent.cache.run

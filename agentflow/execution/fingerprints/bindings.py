@@ -14,6 +14,7 @@ from agentflow.execution.fingerprints.code_hash import bound_to, is_environment_
 from agentflow.execution.fingerprints.code_origin import unloaded_edit
 from agentflow.execution.reach.local_code import is_local
 from agentflow.introspection.code_reading import Use, reading_of
+from agentflow.introspection.memoized import without_memoize
 from agentflow.introspection.reach import ABSENT, content_of
 
 
@@ -64,6 +65,8 @@ class Bindings:
             if is_local(value.__name__):
                 self._namespaces[id(vars(value))] = vars(value)
             value = self._note(vars(value).get, name, ABSENT)
+        if without_memoize(value) is not value:  # the program may give it an attribute
+            self._note(len, vars(value))
 
     def _note(self, read: Callable[..., Any], *args: Any) -> Any:
         self._readers.append(functools.partial(read, *args))

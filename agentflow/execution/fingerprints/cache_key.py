@@ -18,6 +18,7 @@ from agentflow.execution.fingerprints.code_origin import installed_name
 from agentflow.execution.reach.local_code import is_local
 from agentflow.execution.reach.wrappers import Wrapper, function_in
 from agentflow.introspection.late_annotations import signature_of
+from agentflow.introspection.memoized import without_memoize
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -34,7 +35,7 @@ def cache_key(*, ignore: str | Collection[str] = (), version: int | str | None =
     ----------
     ignore : str or list of str
         Names whose values do not affect the result: variables and environment variables that the function or its
-        helpers use, and its parameters when it is the function of a task. They may hold anything, and may change,
+        helpers use, and its parameters when it is the function of a task or is memoized. They may hold anything, and may change,
         also while calls wait to read them.
         "random" stores a result although the call drew unseeded random numbers, and "clock" although it asks for the date.
     version : int or str, optional
@@ -72,6 +73,9 @@ def cache_key(*, ignore: str | Collection[str] = (), version: int | str | None =
         )
 
     def declare(fn: F) -> F:
+        if (inner := without_memoize(fn)) is not fn:
+            vars(fn)[_ATTRIBUTE] = vars(declare(inner))[_ATTRIBUTE]
+            return fn
         if type(fn) is not types.FunctionType or installed_name(fn):
             raise InvalidConfig(
                 f"cache_key needs a function of your own, not {short_repr(fn)}; write it directly above the def",

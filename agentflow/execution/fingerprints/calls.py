@@ -18,10 +18,10 @@ import math
 import sys
 import types
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from agentflow.core.scheduling import Call
-from agentflow.core.values.value_copies import library_of
+from agentflow.core.values.value_copies import is_constant, library_of
 from agentflow.execution.fingerprints.argument_strings import (
     WITHOUT_CODE,
     names_getparent,
@@ -32,10 +32,11 @@ from agentflow.execution.fingerprints.cache_key import ignored_by_task, position
 from agentflow.execution.fingerprints.code_hash import CodeHash
 from agentflow.execution.fingerprints.code_origin import installed_name
 from agentflow.execution.fingerprints.files import File
-from agentflow.execution.fingerprints.query_variables import variables_named
+from agentflow.execution.fingerprints.query_variables import QueryScope, variables_named
 from agentflow.execution.fingerprints.value_hash import (
     ArgumentHash,
     Budget,
+    combine_digests,
     flat_digest,
     is_code,
     small_array_digest,
@@ -225,6 +226,48 @@ class Fingerprinter:
         digest, reason, hashed = known
         return Fingerprint(data, digest, reason), digests, hashed
 
+    def argument_digests(self, call: Call, plain: Sequence[bytes] | None) -> tuple[list[bytes] | None, bytes]:
+        """Return the digest of each argument of a comparable call with the code in it, and one of all that those leave out.
+
+        A value has the same digest as the result of a task. There is no list if arguments share a mutable part.
+        `plain` has the digests from `thorough`, if the arguments are known to lead to no code.
+        """
+        count = len(_parts(without_ignored(call)))
+        if plain is not None and len(plain) == count:
+            return [combine_digests([digest]) for digest in plain[1:]], b""
+        data, hashes, digests = self._hash_data(call)
+        code = _code_in(hashes)
+        if len(digests) < count:
+            # The function is left out, so that the digest outlasts an accepted edit.
+            others = [piece for piece in code if piece is not call.fn]
+            return None, self._with_code(data, [*others, *(self._queried(code, call) or ())])
+        values = [
+            self._with_code(digest, _code_in([hashed]))
+            for digest, hashed in zip(digests[1:], hashes[1:], strict=True)
+        ]
+        queried = self._queried(code, call)
+        return values, self._with_code(b"queried", queried) if queried else b""
+
+    def value_digest(self, value: Any) -> bytes:
+        """Return the digest that `argument_digests` has for a value, or empty bytes if it is incomparable."""
+        try:
+            digest, hashed = self._hash_argument(value)
+        except Incomparable:
+            return b""
+        return self._with_code(digest, _code_in([hashed]))
+
+    def _with_code(self, data: bytes, code: Iterable[Any]) -> bytes:
+        return combine_digests([data, *(self.code_mark(piece)[1] for piece in code)])
+
+    def copy(self) -> Self:
+        """Return a fingerprinter that takes the objects so far as they were. This one does not learn of further objects."""
+        made = object.__new__(type(self))
+        vars(made).update(vars(self))
+        for name, value in vars(self).items():
+            if type(value) in (dict, set):
+                setattr(made, name, value.copy())
+        return made
+
     def code_with(self, call: Call, piece: Any, digest: bytes) -> bytes:
         """Return the `code` that the fingerprint of a comparable call would have if one piece of its code had this digest."""
         code = _code_in(self._hash_data(call)[1])
@@ -383,11 +426,19 @@ class Fingerprinter:
         first = ("", b"", "") if queried is None else ("", *_join(list(map(self.code_mark, queried))))
         return [first, *map(self.code_mark, code)]
 
-    def _queried(self, code: list[Any], call: Call) -> list[Any] | None:
-        """Return the globals and documents that strings in the arguments lead to; None if the code follows no strings."""
+    def follows_strings(self, code: Sequence[Any]) -> bool:
+        """Return whether a string among the arguments of some code may lead to a global or a document."""
+        return any(self._uses_of_strings(code))
+
+    def _uses_of_strings(self, code: Sequence[Any]) -> tuple[list[QueryScope], bool]:
+        """Return the scopes of the queries in some code, and whether it `names_getparent`."""
         hashes = list(map(self.hash_of, code))
         scopes = [scope for hashed in hashes for scope in hashed.scopes]
-        reads_parents = names_getparent(fn for hashed in hashes for fn in hashed.functions)
+        return scopes, names_getparent(fn for hashed in hashes for fn in hashed.functions)
+
+    def _queried(self, code: list[Any], call: Call) -> list[Any] | None:
+        """Return the globals and documents that strings in the arguments lead to; None if the code follows no strings."""
+        scopes, reads_parents = self._uses_of_strings(code)
         if not (scopes or reads_parents):
             return None
         strings: list[str] = []
@@ -399,6 +450,26 @@ class Fingerprinter:
         if not scopes:
             return origins or None
         return [*variables_named(scopes, strings, counts_extras=self._counts_extras).values(), *origins]
+
+
+def simple_digests(values: Sequence[Any]) -> list[bytes] | None:
+    """Return the digests that `thorough` would yield for some arguments, without a fingerprinter; None unless all are simple.
+
+    A simple value is flat, or is immutable and no code. The function must not follow the strings in its arguments.
+    """
+    digests = list(map(flat_digest, values))
+    mutable = [id(value) for value in values if type(value) in (list, dict)]
+    if len(set(mutable)) < len(mutable):
+        return None
+    for at, value in enumerate(values) if not all(digests) else ():
+        kind: type = type(value)
+        if not digests[at] and is_constant(kind):
+            hashed = ArgumentHash(Budget(ARGUMENT_BYTES))
+            digest = hashed.digest_or_empty(value)
+            # The zone of a time is an object that another argument may share.
+            is_simple = not (hashed.code or hashed.may_have_extras or hashed.seen)
+            digests[at] = digest if is_simple else b""
+    return digests if all(digests) else None
 
 
 def _parts(call: Call) -> tuple[Any, ...]:

@@ -37,6 +37,7 @@ from agentflow.introspection.cells import is_ipythons_open
 from agentflow.introspection.code_reading import Use, reading_of
 from agentflow.introspection.lazy_imports import resolve_lazy_imports
 from agentflow.introspection.lookup import is_a
+from agentflow.introspection.memoized import added_attributes, without_memoize
 from agentflow.introspection.reach import ABSENT, cells_of, imported_name, members_along, value_of
 
 _LOOKUPS: Final = {
@@ -172,6 +173,9 @@ class CodeHash(ValueHash):
         """Add a module, function, class or other object, following the code in it."""
         value = builtins.open if is_ipythons_open(value) else value
         kind = type(value)
+        if kind is types.FunctionType and (inner := without_memoize(value)) is not value:
+            self._add_memoized(value, inner)
+            return
         if kind is not types.FunctionType and callable(value):
             self.natives.append(value)
         if issubclass(kind, types.ModuleType):
@@ -200,6 +204,12 @@ class CodeHash(ValueHash):
             if kind is types.MethodType and getattr(value, "__name__", "") == "rvs":
                 self._add_scipy_draw()
             self.add_object(value)
+
+    def _add_memoized(self, memoized: types.FunctionType, inner: Any) -> None:
+        """Add a function of `Cache.memoize` as the function that it decorates, so that the decorator changes no key."""
+        self.add(inner)
+        if (attributes := added_attributes(memoized)) and self.is_new(memoized):
+            self.add(attributes)
 
     def _add_library_function(self, value: Any) -> bool:
         """Hash an installed function or class by its name. Return False if the value is not one."""

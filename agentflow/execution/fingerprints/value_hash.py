@@ -18,7 +18,7 @@ import marshal
 import math
 import operator
 import types
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -314,6 +314,11 @@ class ValueHash:
 def digest_of(*parts: Any) -> bytes:
     """Return the digest of some bytes, numbers, strings and sequences of these, as for the key of an entry."""
     return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+
+
+def combine_digests(digests: Sequence[bytes]) -> bytes:
+    """Return a digest of several, or empty bytes if one of them is unknown."""
+    return digest_of("all", digests) if all(digests) else b""
 
 
 def flat_digest(value: Any) -> bytes:

@@ -53,6 +53,10 @@ _PANDAS_INTERNALS: Final = frozenset(
 _ADVICE: Final = (
     "pass data as an argument, and make a model or a connection in a function with @af.once_per_process"
 )
+_SUBMITS: Final = "it uses a cluster, and the cache cannot follow the tasks that it submits"
+_CALL_DIRECTLY: Final = (
+    "decorate their functions with @cache.memoize and call them directly, or return a workflow"
+)
 
 
 class Incomparable(Exception):
@@ -81,6 +85,8 @@ class Incomparable(Exception):
         cause, advice = self.args
         if cause == USES_HANDLE:  # no remedy applies
             return USES_HANDLE
+        if cause == _SUBMITS:  # leaving the cluster out of the key would give a stale result
+            return f"{cause}; {advice}"
         text = f"{self._location or subject} cannot be compared with what it was: {cause}; {advice}"
         if not self._location:
             return f"{text}. {how_to_ignore(parameter)}" if parameter else text
@@ -154,6 +160,8 @@ def parts_of(value: Any) -> Parts:
         return special(value)
     if issubclass(kind, LiveHandle):
         raise Incomparable(USES_HANDLE)
+    if is_a(value, "agentflow.cluster.api", "ClusterAPI"):
+        raise Incomparable(_SUBMITS, _CALL_DIRECTLY)
     if issubclass(kind, types.BuiltinFunctionType):
         return _builtin(value)
     if is_a(value, "numpy", "ndarray"):

@@ -46,9 +46,17 @@ class Wrapper(PassesKeywords):
         args, kwargs = self.split(row)
         return next(iter((*args, *kwargs.values())), None)
 
+    def named_parts(self, row: Any) -> dict[str, Any]:
+        """Return what describes a first argument in `Cache.table`, by the name of its column."""
+        return {"item": row}
+
     def for_one_argument(self) -> Callable[..., Any]:
         """Return what to call in its place if a call has only a first argument."""
         return self
+
+    def only_rearranges(self, item: Any) -> bool:
+        """Return whether a call with this first argument does nothing but make its `inner_call`."""
+        return False
 
     def forwards(self, keyword: str) -> bool:
         """Return whether it does nothing with a keyword argument but pass it to one call of `fn`."""

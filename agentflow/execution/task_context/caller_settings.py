@@ -125,11 +125,9 @@ class CallerSettings(NamedTuple):
     @classmethod
     def capture(cls) -> CallerSettings:
         """Capture the current thread's settings."""
-        found = {name: kind.read() for name, kind in _KINDS.items() if kind.module in sys.modules}
-        changed = {name: values for name, values in found.items() if values}
         annotations: Mapping[str, Any] = getattr(sys.modules.get("dask"), "get_annotations", dict)()
         return cls(
-            changed,
+            library_settings(),
             _this_process,
             has_pandas_methods(),
             changed_rc_params(),
@@ -198,6 +196,12 @@ class CallerSettings(NamedTuple):
     def __reduce__(self) -> tuple[Any, ...]:
         values = {name: _picklable(name, values) for name, values in self.values.items()}
         return CallerSettings, tuple(self._replace(values=values, annotations={}, watch=None))
+
+
+def library_settings() -> dict[str, Values]:
+    """Return the `CallerSettings.values` of the current thread."""
+    found = ((name, kind.read()) for name, kind in _KINDS.items() if kind.module in sys.modules)
+    return {name: values for name, values in found if values}
 
 
 def _warn(problems: Iterable[str]) -> None:

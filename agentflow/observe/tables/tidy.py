@@ -57,11 +57,11 @@ def joined_table(
     import pandas as pd
 
     taken = {*inputs.columns, *inputs.index.names, ERROR}
-    names = [_free_name(each, "input", taken) if each == ERROR else each for each in inputs.columns]
+    names = [free_name(each, "input", taken) if each == ERROR else each for each in inputs.columns]
     taken.update(names)
     reserved = taken | {name for name, _ in results}
     for name, _ in results:
-        names.append(_free_name(name, RESULT, reserved) if name in taken else name)
+        names.append(free_name(name, RESULT, reserved) if name in taken else name)
         taken.add(names[-1])
         reserved.add(names[-1])
     made = pd.DataFrame({at: column for at, (_, column) in enumerate(results)})
@@ -92,7 +92,8 @@ def with_gaps(column: pd.Series[Any], positions: Any) -> pd.Series[Any]:
     return column.reset_index(drop=True).reindex(positions).reset_index(drop=True)
 
 
-def _free_name(name: Hashable, suffix: str, taken: Collection[Hashable]) -> Hashable:
+def free_name(name: Hashable, suffix: str, taken: Collection[Hashable]) -> Hashable:
+    """Return a name, with a suffix if it is taken."""
     while name in taken:
         name = f"{name}_{suffix}"
     return name

@@ -12,7 +12,7 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster.runs.run import progress_of
-from agentflow.execution.cache import keys, lookup, serving
+from agentflow.execution.cache import key_maker, lookup, serving
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.notebook.pictures.runs.run import run_svg
 from agentflow.observe.status import run_status
@@ -108,7 +108,7 @@ def test_the_reason_survives_a_worker_reading_the_keys_of_its_run_again(tmp_path
         flow.add(abs, -1)
         cluster.submit(flow).wait(SOON)
     set_clock(monkeypatch, 1)
-    first = keys.KeyMaker(str(cluster.cache.folder), None, 60).of_flow(flow, CallerSettings.capture())
+    first = key_maker.KeyMaker(str(cluster.cache.folder), None, 60).of_flow(flow, CallerSettings.capture())
     key = first.calls["abs"].digest
     assert lookup.find(first, key) is None
     assert "max_age is 1 min" in lookup.pop_stale_reason(pickle.loads(pickle.dumps(first)), key)

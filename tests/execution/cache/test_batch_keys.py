@@ -10,7 +10,9 @@ import pytest
 from cached import cached_tasks
 
 import agentflow as af
-from agentflow.execution.cache.keys import KeyMaker
+from agentflow.core.scheduling import Call
+from agentflow.execution.cache.former_keys import TaskCall
+from agentflow.execution.cache.key_maker import CallKeys, KeyMaker
 from agentflow.execution.cache.values import pack
 from agentflow.execution.fingerprints import value_parts
 from agentflow.execution.fingerprints.calls import Fingerprinter
@@ -81,6 +83,19 @@ def test_keys_made_in_a_batch_equal_keys_made_alone(tmp_path):
     for seed in range(100):
         calls = list(random_calls(random.Random(seed)))
         assert keys_of([calls], tmp_path) == keys_of([[each] for each in calls], tmp_path), seed
+
+
+def test_the_quick_key_of_a_memoized_call_equals_that_of_its_task(tmp_path):
+    maker, quick = KeyMaker(str(tmp_path), None, None), 0
+    for fn, args, kwargs in (call for seed in range(20) for call in random_calls(random.Random(seed))):
+        if isinstance(fn, functools.partial):
+            continue
+        call, call_keys = Call(fn, args, kwargs), CallKeys(maker.folder, CallerSettings())
+        without_arguments = maker.of_tasks(call_keys, [TaskCall("", Call(fn))], "").calls[""]
+        if key := call_keys.simple_key(call, without_arguments):
+            quick += 1
+            assert key == maker.of_tasks(call_keys.copy(), [TaskCall("", call)], "").calls[""]
+    assert quick > 50
 
 
 def test_a_built_in_result_has_the_digest_and_the_pickle_that_any_result_would_get():

@@ -2,7 +2,7 @@
 
 import openai
 import pytest
-from cached import Notebook, cached_tasks
+from cached import Notebook, as_release_0_9, cached_tasks
 
 from agentflow.execution.fingerprints import query_variables, value_hash
 from agentflow.execution.fingerprints.calls import code_digest
@@ -77,9 +77,9 @@ def test_the_random_id_of_a_message_counts_for_code_that_reads_it(is_served):
 
 @pytest.mark.parametrize("task_seed", [None, 1])
 @pytest.mark.parametrize("body", ["return chain.invoke(item).content", "return 'K', sm.add_constant(w)"])
-def test_a_result_whose_key_has_the_extras_is_found(is_served, monkeypatch, body, task_seed):
+def test_a_result_whose_key_has_the_extras_is_found(is_served, tmp_path, monkeypatch, body, task_seed):
     body = f"{body}\nchain.invoke('a first try')"
-    with monkeypatch.context() as patch:
+    with monkeypatch.context() as patch, as_release_0_9(tmp_path / "cache"):
         patch.setattr(value_hash, "without_derived", lambda *_: None)
         patch.setattr(query_variables, "_is_ordinary_word", lambda *_: False)
         assert not is_served(body, task_seed)

@@ -10,9 +10,8 @@ import sys
 import time
 
 import pytest
-from cached import Notebook, cached_tasks
+from cached import Notebook, as_release_0_9, cached_tasks
 
-from agentflow.execution.cache import folder
 from agentflow.execution.fingerprints import package_versions
 
 SOURCE = """
@@ -106,8 +105,7 @@ def test_old_code_that_is_still_imported_stores_nothing_for_the_new(book, has_ru
 
 def store_as_release_0_9(book, monkeypatch):
     read = package_versions._read_version
-    with monkeypatch.context() as released:
-        released.setattr(folder, "FORMAT", 3)
+    with monkeypatch.context() as released, as_release_0_9(book.cache):
         released.setattr(
             package_versions,
             "_read_version",

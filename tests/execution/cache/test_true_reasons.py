@@ -35,9 +35,9 @@ def join(parts, regions):
 @pytest.mark.parametrize(
     ("args", "kwargs", "reason"),
     [
-        ((), {"text": "a"}, "the argument `text` is passed by keyword, and was by position"),
         ((), {"text": "b"}, "the argument `text` changed"),
-        (("a",), {"model": 0}, "the argument `model` was added"),
+        (("a",), {"model": 1}, "the argument `model` was added"),
+        ((), {"model": 0, "text": "b"}, "the argument `text` changed"),
     ],
 )
 def test_an_argument_is_named_once_with_what_has_happened_to_it(cluster, args, kwargs, reason):

@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cached import Notebook, reasons
+from cached import Notebook, as_release_0_9, reasons
 from polling import SOON
 
 import agentflow as af
@@ -53,7 +53,7 @@ def test_results_whose_keys_hold_whole_clients_are_found_and_then_outlast_anothe
 ):
     book = Notebook(tmp_path)
     with book.cluster() as cluster:
-        with monkeypatch.context() as released:
+        with monkeypatch.context() as released, as_release_0_9(book.cache):
             released.setattr(value_hash, "client_parts", lambda *_: None)
             expected = cluster.submit(book.restart(WITH_CLIENT)["flow"]).wait(SOON).result("many")
         assert len(book.calls()) == 7

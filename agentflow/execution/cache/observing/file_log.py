@@ -10,7 +10,7 @@ import glob
 import itertools
 import math
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -31,6 +31,7 @@ from agentflow.execution.file_facts.facts import (
     display_path,
     facts_to_store,
     files_of,
+    holds,
     is_unchanged,
     state_of,
     subject_of,
@@ -122,6 +123,22 @@ class FileLog:
         if (fact := self._inputs.get((VARIABLE, name))) is not None:
             self._inputs[VARIABLE, name] = msgspec.structs.replace(fact, digest=state)
             self.read(VARIABLE, name, memos)
+
+    def include(self, facts: Iterable[Fact], memos: Sequence[str]) -> None:
+        """Note the facts of an inner call, which has just ended or was found in the cache."""
+        for fact in facts:
+            aspect, path = fact.aspect, os.fsdecode(fact.path)
+            if aspect is Aspect.WORKING_DIRECTORY:
+                self.is_relative = True
+            elif aspect is Aspect.OUTPUT:
+                self._outputs.add(path)
+                self._defer(CONTENTS, path, memos)
+            elif path not in self._outputs:
+                if aspect is EXISTENCE:
+                    self._tested.add(path)
+                noted = self._inputs.setdefault((aspect, path), _with_present_stamp(fact))
+                for name in memos:
+                    files_of_memo(name)[aspect, path] = noted
 
     def contents_read(self) -> list[Fact]:
         """Return the facts about the files that have been read so far."""
@@ -302,3 +319,11 @@ class FileLog:
 def _aspect_of(path: str) -> Aspect:
     """Return how a file counts that was opened by unknown code."""
     return Aspect.DATABASE if path.endswith(_DATABASES) else Aspect.CONTENTS
+
+
+def _with_present_stamp(fact: Fact) -> Fact:
+    """Return a fact that `is_unchanged` if a file has another stamp but the same contents, and otherwise the fact itself."""
+    if not fact.digest or fact.aspect is VARIABLE or is_unchanged(fact):
+        return fact
+    present = current_fact(fact.aspect, os.fsdecode(fact.path))
+    return msgspec.structs.replace(present, digest=fact.digest) if holds(fact) else fact

@@ -8,8 +8,9 @@ from __future__ import annotations
 import functools
 import os
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import PurePath
+from types import MethodType
 from typing import Any, Final
 
 import msgspec
@@ -26,16 +27,26 @@ from agentflow.execution.cache.observing.memo_files import LOADS
 from agentflow.execution.cache.observing.memos import MemoUse
 from agentflow.execution.cache.observing.patches import Hook, Hooks, bypasses_hook
 from agentflow.execution.cache.observing.randomness import Draws, observe_numpy
-from agentflow.execution.file_facts.facts import DATA_ASPECTS, Aspect, Fact, facts_to_store
+from agentflow.execution.cache.stored_arguments import pack_arguments
+from agentflow.execution.file_facts.facts import (
+    DATA_ASPECTS,
+    VARIABLE,
+    Aspect,
+    Fact,
+    current_fact,
+    facts_to_store,
+)
 from agentflow.execution.file_facts.folder_watch import WATCH, Window
 from agentflow.execution.file_facts.paths import is_file_name, is_within, leaves, may_hold_path
 from agentflow.execution.fingerprints.cache_key import ignored_by_task, positional_names
 from agentflow.execution.fingerprints.files import File
+from agentflow.execution.global_state.callers import caller
 from agentflow.execution.global_state.calls import listener
 from agentflow.execution.global_state.numpy_generator import NUMPY
-from agentflow.execution.reach.wrappers import function_in
+from agentflow.execution.reach.wrappers import ChunkWrapper, function_in
 from agentflow.execution.submission.joint_calls import items_and_constants
 from agentflow.introspection.clock import word_for_now
+from agentflow.introspection.memoized import without_memoize
 
 
 def _patch_os(patches: Patches) -> None:
@@ -49,6 +60,7 @@ HASHING_SHARE: Final = 0.02
 """Hashing large files may add this share to the time of a call."""
 
 _UNHOOKED: Final = "it holds a reference to {0}() whose files cannot be observed; call {0}() by its name"
+_ASKS_CLOCK: Final = "it asks for the current date or time"
 _DECLARE: Final = "write af.File(path) for each, as an argument or in the function"
 
 
@@ -71,6 +83,8 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     """Whether calls of its function have been seen to change those."""
     settings: tuple[tuple[bytes, bytes], ...] = ()
     """The notes that the cache needs on what its memoized helpers have made; see `memo_settings`."""
+    arguments: tuple[bytes, ...] = ()
+    """The `Entry.arguments` of a call that may be cached, or those of each of its rows."""
 
 
 def clock_reason(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
@@ -89,8 +103,7 @@ def _about_clock(fn: Any, clock: str, remedy: str = "pass that as an argument") 
     if "clock" in ignored_by_task(fn):
         return ""
     return (
-        f"it asks for the current date or time with {clock}; {remedy}, or keep the first "
-        'result with @af.cache_key(ignore="clock")'
+        f'{_ASKS_CLOCK} with {clock}; {remedy}, or keep the first result with @af.cache_key(ignore="clock")'
     )
 
 
@@ -111,6 +124,12 @@ class Observation:
         Those of all its code.
     holds_hooks : bool
         Whether it puts the hooks in place itself, as a call without a batch must.
+    is_cached : bool
+        Whether its result is meant for a cache, which keeps some of its arguments.
+    cache : str
+        For a task, the folder of that cache.
+    outer : Observation, optional
+        That of the call within which a memoized function makes this one.
 
     Attributes
     ----------
@@ -129,14 +148,25 @@ class Observation:
     _memo_use: MemoUse | None = None
     _named: list[str] | None = None
     _declared: frozenset[str] = frozenset()
+    _packed_arguments: tuple[bytes, ...] = ()
     program = ""
 
-    def __init__(self, call: functools.partial[Any], code: Hints, *, holds_hooks: bool = True) -> None:
+    def __init__(
+        self,
+        call: functools.partial[Any],
+        code: Hints,
+        *,
+        holds_hooks: bool = True,
+        is_cached: bool = False,
+        cache: str = "",
+        outer: Observation | None = None,
+    ) -> None:
         if listener.get() is not None:  # a worker's thread may have been started by a task
             listener.set(None)
         self.is_open = True
         self._call = call
         self._code = code
+        self._cache = cache
         self._holds_hooks = holds_hooks
         if holds_hooks:
             PATCHES.hold(self)
@@ -151,11 +181,15 @@ class Observation:
         if unhooked := code.unhooked or next((reader.__name__ for reader in readers), ""):
             self.uncacheable_reason = _UNHOOKED.format(unhooked)
         self.draws = Draws(code.uses_random)
+        if outer is not None:
+            self.draws.report_to(outer.draws, only_seeds="random" in ignored_by_task(call.func))
         if code.reading_memos:
             self._memo_use = MemoUse(code.reading_memos)
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
         try:
+            if is_cached:
+                self._packed_arguments = pack_arguments(call)
             self._begin(arguments)
         except Exception as error:
             self.uncacheable_reason = _unobserved(error)
@@ -209,6 +243,42 @@ class Observation:
     def note_clock(self, clock: str) -> None:
         """Note that the call asks for the date or time."""
         self.uncacheable_reason = self.uncacheable_reason or _about_clock(self._call.func, clock)
+
+    def is_stored_call(self, fn: Any, cache: str) -> bool:
+        """Return True, once, if this task is itself a call of a memoized function, and uses that function's cache."""
+        if cache != self._cache or isinstance(self._call.func, ChunkWrapper):
+            return False
+        called = function_in(self._call.func)
+        called = called.__func__ if type(called) is MethodType else called
+        if called is fn or without_memoize(called) is not fn:
+            return False
+        self._cache = ""  # any further call is a recursive one
+        return True
+
+    def include(self, inner: Findings, declared: Iterable[bytes], accepted: Iterable[Fact]) -> None:
+        """Depend on all that a call of a memoized function depends on. Call it while nothing observes.
+
+        That call has `declared` some files, and has `accepted` changes of some environment variables.
+        """
+        is_ignored = inner.uncacheable_reason.startswith(_ASKS_CLOCK) and not _about_clock(
+            self._call.func, ""
+        )
+        if not is_ignored:
+            self.uncacheable_reason = self.uncacheable_reason or inner.uncacheable_reason
+        self.has_chart |= inner.has_chart
+        present = [current_fact(VARIABLE, os.fsdecode(fact.path)) for fact in accepted]
+        facts = [
+            fact
+            for fact in (*inner.facts, *present)
+            if fact.aspect is not VARIABLE or os.fsdecode(fact.path) not in self._code.ignored
+        ]
+        paths = set(map(os.fsdecode, declared))
+        if facts or paths:
+            memos = caller().memos
+            self.declares_files |= bool(paths)
+            self.files.include(facts, memos)
+            for path in paths:
+                self.files.read_all(path, memos)
 
     def close(self, value: Any) -> Findings:
         """Stop observing, and return the findings, given the call's result."""
@@ -273,7 +343,9 @@ class Observation:
         memos = self._code.memos
         randomness = self.draws.close(value)
         if not (self._files or memos):
-            return Findings((), reason, randomness, self.has_chart, settings=settings)
+            return Findings(
+                (), reason, randomness, self.has_chart, settings=settings, arguments=self._packed_arguments
+            )
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE
         files = self.files
         facts, change = files.close(memos, self._window)
@@ -288,7 +360,12 @@ class Observation:
                 if fact.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(fact.path), self._declared)
             ]
         return Findings(
-            facts_to_store(facts, spare_secs), reason, randomness, self.has_chart, settings=settings
+            facts_to_store(facts, spare_secs),
+            reason,
+            randomness,
+            self.has_chart,
+            settings=settings,
+            arguments=self._packed_arguments,
         )
 
     def _why_files_were_missed(self, facts: list[Fact]) -> str:

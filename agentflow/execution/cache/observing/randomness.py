@@ -42,14 +42,26 @@ class Draws:
         self._before: dict[str, object] = {}
         self._seeded: set[str] = set()
         self._has_drawn_before_seed = False
+        self._seeds_for: Draws | None = None
+        self._draws_for: Draws | None = None
         if uses_random:
             self.suspect(PYTHON)
         _undecided.add(self)
         if Router.is_refused:  # a draw in any thread then counts for this call
             self.suspect(NUMPY)
 
+    def report_to(self, outer: Draws, *, only_seeds: bool) -> None:
+        """Count what this call does for the call that makes it, too. The user may have asked to keep its first result."""
+        self._seeds_for = outer
+        if not only_seeds:
+            self._draws_for = outer
+            if PYTHON in self._before:
+                outer.suspect(PYTHON)
+
     def suspect(self, generator: str) -> None:
         """Count any further change of a global generator, unless the call has seeded it."""
+        if self._draws_for:
+            self._draws_for.suspect(generator)
         if generator not in self._before and generator not in self._seeded:
             self._before[generator] = STATES[generator]()
         if generator == NUMPY:
@@ -57,6 +69,8 @@ class Draws:
 
     def seed(self, generator: str) -> None:
         """Note that the call is about to seed a global generator."""
+        if self._seeds_for:
+            self._seeds_for.seed(generator)
         if generator == NUMPY and Router.is_refused:
             self.unseeded = "a global generator of NumPy that other tasks may seed too"
         # With `random`, the change so far may be that of another task which seeds it too.
@@ -70,6 +84,8 @@ class Draws:
     def close(self, value: Any) -> str:
         """Return the reason if the call's result is random, or ""."""
         _undecided.discard(self)
+        if self._draws_for:
+            self._draws_for.identifiers += self.identifiers
         advanced = next(filter(self._has_advanced, (PYTHON, NUMPY)), "") if self._before else ""
         if self._has_drawn_before_seed:
             advanced = NUMPY
@@ -88,6 +104,8 @@ class Draws:
 
     def note(self, source: str, stack: Caller) -> None:
         """Note a generator that the operating system seeds."""
+        if self._draws_for:
+            self._draws_for.note(source, stack)
         if source not in self._seeded and may_affect_result(stack):
             self.unseeded = source
 

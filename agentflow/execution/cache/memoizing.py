@@ -1,0 +1,334 @@
+"""Implements `Cache.memoize`: a call is looked up, observed and stored as a task's is, in the thread that makes it.
+
+A memoized function has the fingerprint of the function that it decorates, so the key of an outer call covers its code.
+Its files reach the outer call's observation from its own observation, or from the facts in its entry.
+
+Invariant: the cache's own work happens while nothing observes, so no result depends on the cache's folder.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import math
+import time
+from collections.abc import Callable
+from types import FunctionType, MethodType
+from typing import Any, Final
+
+import msgspec
+
+from agentflow.core.nodes.messages import sendable
+from agentflow.core.scheduling import Call, Workflow
+from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.values.value_copies import is_constant
+from agentflow.errors import InvalidConfig, ObjectLost
+from agentflow.execution.cache import lookup, reasons, storing
+from agentflow.execution.cache.accepted_variables import facts_to_check
+from agentflow.execution.cache.ambient import begin_call, end_call
+from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.former_keys import TaskCall
+from agentflow.execution.cache.key_maker import CallKeys, KeyMaker
+from agentflow.execution.cache.keys import CallKey, RunKeys
+from agentflow.execution.cache.observing.hints import Hints, combined
+from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observation
+from agentflow.execution.cache.survey import CodeWatch
+from agentflow.execution.cache.surveyor import Surveyor
+from agentflow.execution.cache.unstored import warnings_about
+from agentflow.execution.cache.versions import is_unedited
+from agentflow.execution.fingerprints.cache_key import without_ignored
+from agentflow.execution.fingerprints.calls import Fingerprinter
+from agentflow.execution.global_state.calls import call_here, listener
+from agentflow.execution.global_state.chart_settings import changed_rc_params
+from agentflow.execution.task_context.caller_settings import CallerSettings, library_settings
+from agentflow.introspection.memoized import STORES_RESULTS_OF, without_memoize
+from agentflow.task_output.task_warnings import show_as_is
+
+_TASK: Final = "call"
+_CHANGES_ARGUMENT: Final = (
+    "it changes an argument, which a cached result would not; work on a copy, as after `df = df.copy()`"
+)
+
+
+def memoize(fn: Callable[..., Any], maker: KeyMaker) -> Callable[..., Any]:
+    """Return a function whose calls use the cache of a key maker.
+
+    It is a real function, so that it becomes a method in a class, and is pickled like any other.
+    """
+    calls = MemoizedCalls(fn, maker)
+
+    def call(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        with calls.begin(args, kwargs) as attempt:
+            if not attempt.is_found:
+                attempt.value = fn(*args, **kwargs)
+        return attempt.value
+
+    async def await_call(*args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        with calls.begin(args, kwargs) as attempt:
+            if not attempt.is_found:
+                attempt.value = await fn(*args, **kwargs)
+        return attempt.value
+
+    is_async = inspect.iscoroutinefunction(fn) or inspect.iscoroutinefunction(type(fn).__call__)
+    memoized: Any = functools.update_wrapper(await_call if is_async else call, fn, updated=())
+    if type(fn) is FunctionType:
+        vars(memoized).update(vars(fn), __wrapped__=fn)
+    elif not hasattr(fn, "__name__"):
+        memoized.__name__ = name_of(fn)
+    setattr(memoized, STORES_RESULTS_OF, fn)
+    return memoized  # type: ignore[no-any-return]
+
+
+class _HashedCode(msgspec.Struct, frozen=True):
+    """A function's code as an earlier call has hashed it, and the keys that it has without arguments."""
+
+    call_keys: CallKeys
+    keys: RunKeys
+    key: CallKey
+    watches: list[CodeWatch]
+    hints: Hints
+
+    def is_current(self) -> bool:
+        """Return whether the code, its variables and the settings of libraries are still the same."""
+        earlier = self.call_keys.settings
+        has_same_settings = earlier.values == library_settings() and earlier.rc_params == changed_rc_params()
+        return has_same_settings and all(map(CodeWatch.is_current, self.watches))
+
+    def has_other_keys(self) -> bool:
+        """Return whether a result may be stored under a key from before an accepted edit or an upgrade."""
+        key = self.key
+        return bool(key.accepted_digests or key.former_digests) or not is_unedited(
+            self.keys.folder, key.version
+        )
+
+
+# Pickled into homes: its module and its name must stay.
+class MemoizedCalls:
+    """The calls of one memoized function. Any thread may use it; its fields change in single operations."""
+
+    def __init__(self, fn: Callable[..., Any], maker: KeyMaker) -> None:
+        self.fn = fn
+        self.maker = maker
+        self._hashed: _HashedCode | None = None
+        self._warned: set[tuple[str, str, int]] = set()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return MemoizedCalls, (self.fn, self.maker)
+
+    def begin(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> _Attempt:
+        """Return the context manager for a call."""
+        if args and self._is_method_of(args[0]):
+            # This is how a task has it, which shares the object instead of copying it.
+            return _Attempt(self, Call(MethodType(self.fn, args[0]), args[1:], kwargs))
+        return _Attempt(self, Call(self.fn, args, kwargs))
+
+    def _is_method_of(self, first: Any) -> bool:
+        owner, _, name = getattr(self.fn, "__qualname__", "").rpartition(".")
+        if not owner or owner.endswith("<locals>"):
+            return False
+        is_class = issubclass(type(first), type)
+        members = (vars(base).get(name) for base in (first if is_class else type(first)).__mro__)
+        if is_class:
+            members = (each.__func__ for each in members if type(each) is classmethod)
+        return any(without_memoize(each) is self.fn for each in members)
+
+    def current_code(self) -> _HashedCode | None:
+        """Return the code as an earlier call has hashed it, if nothing has changed since."""
+        hashed = self._hashed
+        if hashed is None or hashed.is_current():
+            return hashed
+        self._hashed = None  # it holds the old values of variables
+        return None
+
+    def hash_code(self, fn: Any) -> CallKeys:
+        """Return what makes the key of a call, and keep the hashed code for later calls if that is safe."""
+        call_keys = CallKeys(self.maker.folder, CallerSettings.capture())
+        # The object of a method differs between calls, and a partial has arguments of its own.
+        if type(fn) is FunctionType and without_memoize(fn) is fn:
+            keys = self.maker.of_tasks(call_keys, [TaskCall(_TASK, Call(fn))], "")
+            key = keys.calls[_TASK]
+            if key.digest and all(watch.may_be_kept for watch in key.watches):
+                self._hashed = _HashedCode(call_keys.copy(), keys, key, key.watches, _hints_of(key))
+        return call_keys
+
+    def warn(self, reason: str) -> None:
+        """Warn, once, that the function's results are not stored."""
+        for warning in warnings_about(self.fn, reason, self._warned, opt_out="remove @cache.memoize"):
+            show_as_is(warning)
+
+
+class _Attempt:
+    """One call. Unless its `value` `is_found`, the block makes the call and sets that. The calling thread or coroutine owns it."""
+
+    is_found = _has_entry = False
+    value: Any = None
+    _observation: Observation | None = None
+    _hashed: _HashedCode | None = None
+    """Set if the call has a `simple_key`, and otherwise `_call_keys` is."""
+    _unstored_reason = ""
+    _keys: RunKeys
+    _key: CallKey
+    _call_keys: CallKeys
+    _partial: functools.partial[Any]
+    _began: float
+
+    def __init__(self, calls: MemoizedCalls, call: Call) -> None:
+        self._calls = calls
+        self._call = call
+        self._listener = listener.get()
+        is_observed = self._listener is not None and self._listener.is_open
+        self._outer: Observation | None = self._listener if is_observed else None
+
+    def __enter__(self) -> _Attempt:
+        if self._outer and self._outer.is_stored_call(self._calls.fn, self._calls.maker.folder.path):
+            return self  # its worker has looked it up, and a retry is meant to run
+        listener.set(None)
+        try:
+            PATCHES.hold(self)
+            self._look_up()
+            if not (self.is_found or self._unstored_reason):
+                self._observe()
+        finally:
+            if self._observation is None:
+                listener.set(self._listener)
+            PATCHES.release(self, lingers=True)
+        return self
+
+    def __exit__(self, error_type: type | None, *_: object) -> None:
+        has_returned = error_type is None
+        if self._observation is not None:
+            listener.set(None)
+            try:
+                self._end(self._observation, has_returned=has_returned)
+            finally:
+                listener.set(self._listener)
+        # A call that returns None is made for its effects, and needs no warning.
+        if self._unstored_reason and has_returned and self.value is not None:
+            self._calls.warn(self._unstored_reason)
+
+    # --- Before the call ------------------------------------------------------------------------------------
+
+    def _look_up(self) -> None:
+        call, maker = self._call, self._calls.maker
+        hashed = self._calls.current_code() if call.fn is self._calls.fn else None
+        if hashed and (simple := hashed.call_keys.simple_key(call, hashed.key)):
+            keys = hashed.keys
+            keys.lost_writes.clear()  # a run may have noted one since the last call
+            # Listing the folder is put off, because most calls find their result in a pack that is known.
+            if self._find(keys, simple) or (maker.folder.refresh() and self._find(keys, simple)):
+                return
+            if not hashed.has_other_keys():
+                self._hashed = hashed
+                return
+        maker.folder.refresh()
+        self._call_keys = hashed.call_keys.copy() if hashed else self._calls.hash_code(call.fn)
+        keys = maker.of_tasks(self._call_keys, [TaskCall(_TASK, call)], "")
+        self._unstored_reason = keys.calls[_TASK].uncacheable_reason
+        self._find(keys, keys.calls[_TASK])
+
+    def _find(self, keys: RunKeys, call: CallKey) -> bool:
+        self._keys, self._key = keys, call
+        key = lookup.key_to_find(keys, call, ())
+        found = lookup.find_entries(keys, (key,), is_used=True).get(key) if key else None
+        self._has_entry = found is not None
+        if found is None or lookup.stale_reason(keys, found.entry):
+            return False
+        try:
+            self.value = lookup.reference(keys, found).load(-1)
+        except ObjectLost:  # it was evicted meanwhile, or is damaged, so it is computed again
+            return False
+        if self._outer:
+            self._pass_entry_on(self._outer, found.entry)
+        self.is_found = True
+        return True
+
+    def _pass_entry_on(self, outer: Observation, entry: Entry) -> None:
+        """Make the outer call depend on all that this one has depended on."""
+        has_chart = self._keys.chart_version in entry.versions
+        findings = Findings(tuple(facts_to_check(self._keys.folder, entry)), has_chart=has_chart)
+        accepted = set(entry.facts or ()) - set(findings.facts)
+        outer.include(findings, self._declared_files(entry.files), accepted)
+
+    def _declared_files(self, of_result: tuple[tuple[bytes, bytes], ...]) -> list[bytes]:
+        of_call = (file for reach in self._key.reaches for file in reach.files)
+        return [path for path, _ in (*of_call, *of_result)]
+
+    def _observe(self) -> None:
+        call = self._call
+        self._partial = functools.partial(call.fn, *call.args, **call.kwargs)
+        begin_call(self._key.ambient, self._partial)
+        hints = self._hashed.hints if self._hashed else _hints_of(self._key)
+        self._observation = Observation(self._partial, hints, is_cached=True, outer=self._outer)
+        self._began = time.monotonic()
+
+    # --- After the call -------------------------------------------------------------------------------------
+
+    def _end(self, observation: Observation, *, has_returned: bool) -> None:
+        ended = time.monotonic()
+        findings = observation.close(self.value)
+        mismatch = end_call(self._key.ambient, self._partial)
+        if self._outer:  # also after an exception, which the outer call may catch
+            self._outer.include(findings, self._declared_files(()), ())
+        if has_returned:
+            self._unstored_reason = self._why_not(findings, ended) or mismatch or self._store(findings, ended)
+
+    def _why_not(self, findings: Findings, ended: float) -> str:
+        """Return the reason not to store the result, or ""."""
+        if isinstance(self.value, Workflow):  # a task would have to run it
+            return reasons.RETURNED_WORKFLOW
+        running = call_here()
+        if running and running.may_see_cancellation and not running.is_wanted:
+            return reasons.CUT_SHORT
+        return (
+            storing.why_not_code(self._keys, self._key, self._key.watches, math.inf, ended, has_copies=False)
+            or findings.uncacheable_reason
+            or (running.find_interference() if running else "")
+            or storing.why_not_value(self._call.fn, findings, is_none=self.value is None)
+            or (_CHANGES_ARGUMENT if self._has_changed_arguments() else "")
+        )
+
+    def _has_changed_arguments(self) -> bool:
+        """Return whether the call has changed the caller's objects. A task has copies."""
+        call = without_ignored(self._call)
+        if all(map(is_constant, map(type, (*call.args, *call.kwargs.values())))):  # type: ignore[arg-type, unused-ignore]
+            return False
+        if self._hashed:
+            now = self._hashed.call_keys.simple_key(self._call, self._hashed.key)
+            return now is None or now.digest != self._key.digest
+        return self._call_keys.data_digest(call) != Fingerprinter(is_thorough=True).data_digest(call)
+
+    def _store(self, findings: Findings, ended: float) -> str:
+        """Write the result. Return the reason if that has failed."""
+        keys, key, secs = self._keys, self._key, ended - self._began
+        result = storing.digest_of_result(keys, Surveyor(keys.folder), self.value)
+        entry = storing.entry_of_call(
+            keys, key, key.digest, (), key.checksums(()).parts, result, secs, findings
+        )
+        name = sendable(key.function)
+        try:
+            keys.folder.prepare_if_missing()
+            _, record = storing.stage(
+                keys,
+                entry,
+                self.value,
+                is_built_in=result.is_built_in,
+                workflow="",
+                task=name,
+                function=name,
+                created=time.time(),
+            )
+            keys.folder.publish({entry.key: record}, keys.max_bytes, erases=self._has_entry)
+        except storing.Unstorable as error:
+            return str(error)
+        except (OSError, InvalidConfig) as error:
+            return storing.why_unwritten(error, keys.path)
+        for watch in key.watches:
+            watch.guard([(entry.key, ended)])
+            watch.finish()
+        return ""
+
+
+def _hints_of(key: CallKey) -> Hints:
+    return combined(reach.hints for reach in key.reaches)
