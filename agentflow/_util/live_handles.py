@@ -9,6 +9,12 @@ from typing import Final
 USES_HANDLE: Final = "it uses an agent or the key-value store"
 """The reason why such a call is neither cached nor reused."""
 
+USES_CLUSTER: Final = (
+    "it uses a cluster, and the cache cannot follow the tasks that it submits; decorate their functions with "
+    "@cache.memoize and call them directly, or return a workflow"
+)
+"""Likewise. Leaving the cluster out of the key would give a stale result."""
+
 
 class LiveHandle:
     """An object whose state stays in the program that created it. Other processes get a proxy, never a copy."""

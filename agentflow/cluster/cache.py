@@ -25,6 +25,7 @@ from agentflow.execution.cache.folder import folder_at
 from agentflow.execution.cache.key_maker import KeyMaker
 from agentflow.execution.cache.memoizing import memoize
 from agentflow.execution.cache.outdated import Outdated, outdated
+from agentflow.execution.cache.parameters import owner_of
 from agentflow.execution.cache.private_files import TrustedPath
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.objects.memory_limit import bytes_in
@@ -182,7 +183,7 @@ class Cache:
         Parameters
         ----------
         function : callable or str
-            The function, or its name as in `entries()`.
+            The function, or its name as in `entries()`. "Model.fit" names the method of one class.
         max_bytes : int, str or None
             A larger result is not loaded. None loads all.
 
@@ -190,8 +191,8 @@ class Cache:
         -------
         DataFrame
             A column for each argument; the result, spread as in `Run.table`; `created_at`; the `run_s` that the call took;
-            the `version` of its code and globals; and in `not_loaded` the reason if a result is left out. Only small
-            plain arguments are stored. Others have a short description, and what looks like a secret is masked.
+            the `version` of its code and globals; in `outdated` which of its files has changed since; and in `not_loaded`
+            the reason if a result is left out. Only small plain arguments are stored. Others have a short description, and what looks like a secret is masked.
 
         Examples
         --------
@@ -212,9 +213,9 @@ class Cache:
 
         limit = _limit_in(max_bytes, least=0)
         function = _function_of(function)
-        name = _name_in(function, "table")
+        name, owner = _names_in(function, "table")
         fn = None if isinstance(function, str) else function
-        return table_of_calls(self._folder, name, fn, math.inf if limit is None else limit)
+        return table_of_calls(self._folder, name, owner, fn, math.inf if limit is None else limit)
 
     def entries(self) -> pd.DataFrame:
         """List the results, most recently used first, without loading them.
@@ -252,13 +253,13 @@ class Cache:
         Parameters
         ----------
         function : callable or str, optional
-            The function, or its name as in `entries()`.
+            The function, or its name as in `entries()`. "Model.fit" names the method of one class.
         """
         if function is None:
             self._folder.clear()
             return
-        name = _name_in(_function_of(function), "clear")
-        entries = self._folder.entries_where(lambda entry: entry.function == name)
+        name, owner = _names_in(_function_of(function), "clear")
+        entries = self._folder.entries_where(lambda entry: entry.is_of(name, owner))
         self._folder.remove(*[each.entry.key for each in entries])
 
     def accept_edit(self, function: Callable[..., Any]) -> None:
@@ -339,10 +340,14 @@ def _function_of(given: Any) -> Any:
     return getattr(given.flow.calls.get(given.id), "fn", given) if isinstance(given, TaskHandle) else given
 
 
-def _name_in(function: Any, method: str) -> str:
+def _names_in(function: Any, method: str) -> tuple[str, str]:
+    """Return the arguments of `Entry.is_of`."""
     if not isinstance(function, str) and not callable(function):
         raise InvalidConfig(f"{method} takes a function or its name, not {function!r}", field="function")
-    return function if isinstance(function, str) else name_of(function)
+    if not isinstance(function, str):
+        return name_of(function), owner_of(function)
+    owner, _, name = function.rpartition(".")
+    return name, owner
 
 
 def cache_of(given: Any) -> Cache | None:

@@ -16,6 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from agentflow._util import validate
+from agentflow._util.live_handles import USES_CLUSTER
 from agentflow._util.short_tracebacks import ends_at_caller, errors_end_at_caller
 from agentflow._util.suggestions import suggests_arguments
 from agentflow._util.system.forks import in_children
@@ -52,6 +53,7 @@ from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
+from agentflow.execution.global_state.calls import note_handle_use
 from agentflow.execution.task_context.initializer import initializer_of
 from agentflow.executors.processes import call_before_pools_close
 from agentflow.ids import NodeId
@@ -254,6 +256,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
             "codec_check": codec_check,
             "memory_limit": memory_limit,
         }
+        note_handle_use(USES_CLUSTER)  # a call that starts a cluster does not see the files of its tasks
         backend: RealtimeBackend
         if home is None:
             if linger_secs is not None:

@@ -1,22 +1,29 @@
 """Recognizes the functions that `functools.cache` and `Cache.memoize` return."""
 
 import functools
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, Final
 
 MEMOIZED: Final[type[Any]] = type(functools.cache(abs))
 """The class of the functions that `functools.cache` and `lru_cache` return, which has no public name."""
 
-STORES_RESULTS_OF: Final = "_agentflow_stores_results_of"
-"""The attribute in which a function from `Cache.memoize` has the function that it decorates."""
+_CLOSURE: Final = ("agentflow_memoized_calls",)
+"""The free variables of a function from `Cache.memoize`. That variable's `fn` is the function that it decorates."""
 
 
 def without_memoize(value: Any) -> Any:
     """Return the function that a result of `Cache.memoize` decorates, and any other value as it is."""
-    if type(value) is FunctionType and (inner := value.__dict__.get(STORES_RESULTS_OF)) is not None:
-        # `functools.wraps` copies the attribute to the function of another decorator.
-        return inner if inner is value.__dict__.get("__wrapped__") else value
+    # Unlike `__wrapped__`, the closure has what really runs. `%autoreload` may replace only one of them.
+    if type(value) is FunctionType and value.__closure__ and value.__code__.co_freevars == _CLOSURE:
+        return value.__closure__[0].cell_contents.fn
     return value
+
+
+def as_undecorated(fn: Any) -> Any:
+    """Do the same also for a bound method, which is then a new object."""
+    if type(fn) is MethodType and (inner := without_memoize(fn.__func__)) is not fn.__func__:
+        return MethodType(inner, fn.__self__)
+    return without_memoize(fn)
 
 
 def added_attributes(memoized: FunctionType) -> dict[str, Any]:
@@ -25,6 +32,5 @@ def added_attributes(memoized: FunctionType) -> dict[str, Any]:
     return {
         name: value
         for name, value in vars(memoized).copy().items()
-        if name not in (STORES_RESULTS_OF, "__wrapped__")
-        and (name not in copied or copied[name] is not value)
+        if name != "__wrapped__" and (name not in copied or copied[name] is not value)
     }

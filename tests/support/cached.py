@@ -102,7 +102,7 @@ def as_release_0_9(cache: Path):
 
     def former_keys(*args):
         return {
-            task: replace(key, digest=key.former_digests[0], former_digests=(), forms=())
+            task: replace(key, digest=key.former_digests[0], former_digests=(), forms=(), version_digest=b"")
             if key.digest
             else key
             for task, key in present_keys(*args).items()

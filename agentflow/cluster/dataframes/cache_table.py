@@ -10,18 +10,24 @@ from agentflow._util.rows import TEXT, Column, Schema, frame_of
 from agentflow._util.system.garbage import gc_paused
 from agentflow.core.scheduling import Call
 from agentflow.errors import Unpicklable
-from agentflow.execution.cache.entry_files import Found
+from agentflow.execution.cache.accepted_variables import facts_to_check
+from agentflow.execution.cache.entry_files import Entry, Found
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.stored_arguments import unpack_arguments
 from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.values import unpack_with
+from agentflow.execution.file_facts.facts import describe_change
 from agentflow.objects.value_files import Damaged
 from agentflow.observe.tables.tidy import exact_column, free_name, tidy_table, with_gaps
 
 if TYPE_CHECKING:
     import pandas as pd
 
-_NOTES = Schema("stored calls", "", (Column("version", TEXT, ""), Column("not_loaded", TEXT, "")))
+_NOTES = Schema(
+    "stored calls",
+    "",
+    (Column("version", TEXT, ""), Column("outdated", TEXT, ""), Column("not_loaded", TEXT, "")),
+)
 
 
 class StoredObject(SimpleNamespace):
@@ -37,15 +43,21 @@ class StoredObject(SimpleNamespace):
     def __init__(self, *args: Any) -> None:
         super().__init__()
 
+    def __setstate__(self, state: Any) -> None:
+        # An object with slots has its values in two dicts, or without their names.
+        if type(state) is tuple and all(each is None or type(each) is dict for each in state):
+            state = {name: value for each in state for name, value in (each or {}).items()}
+        vars(self).update(state if type(state) is dict else {"state": state})
+
 
 def table_of_calls(
-    folder: CacheFolder, name: str, fn: Callable[..., Any] | None, max_bytes: float
+    folder: CacheFolder, name: str, owner: str, fn: Callable[..., Any] | None, max_bytes: float
 ) -> pd.DataFrame:
     """Return a row for each stored call of the function with a name. `fn` leads to the classes of its results."""
     import pandas as pd
 
     with gc_paused():
-        calls = sorted(folder.calls_of(name), key=lambda found: found.entry.created)
+        calls = sorted(folder.calls_of(name, owner), key=lambda found: found.entry.created)
         needed = {digest for found in calls for digest in found.entry.classes}
         classes: dict[bytes, type] = dict.fromkeys(needed, StoredObject)
         if needed and fn is not None:
@@ -54,7 +66,14 @@ def table_of_calls(
         inputs = _arguments([unpack_arguments(found.entry.arguments) for found in calls])
     table = tidy_table(inputs, [value for value, _ in outcomes], [None] * len(calls)).iloc[:, :-1]
     versions = [found.entry.version_digest.hex() or None for found in calls]
-    notes = frame_of(_NOTES, [versions, [reason for _, reason in outcomes]])
+    notes = frame_of(
+        _NOTES,
+        [
+            versions,
+            [_changed_file(folder, found.entry) for found in calls],
+            [reason for _, reason in outcomes],
+        ],
+    )
     created = pd.Series([found.entry.created for found in calls], dtype="float64")
     own = {
         "created_at": pd.to_datetime(created, unit="s", utc=True).dt.round("ms"),
@@ -70,6 +89,10 @@ def table_of_calls(
     table = pd.concat([table, pd.DataFrame(own)], axis=1)
     table.columns = pd.Index([*names, *own], tupleize_cols=False)
     return table
+
+
+def _changed_file(folder: CacheFolder, entry: Entry) -> str | None:
+    return (describe_change(facts_to_check(folder, entry)) if entry.facts else "") or None
 
 
 def _classes_of(folder: CacheFolder, fn: Callable[..., Any]) -> dict[bytes, type]:

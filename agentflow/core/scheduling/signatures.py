@@ -22,7 +22,7 @@ from agentflow.errors import InvalidConfig
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
 from agentflow.introspection.late_annotations import signature_of
-from agentflow.introspection.memoized import MEMOIZED
+from agentflow.introspection.memoized import MEMOIZED, as_undecorated
 
 _POSITIONAL: Final = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
 _NAMED: Final = (inspect.Parameter.POSITIONAL_OR_KEYWORD, inspect.Parameter.KEYWORD_ONLY)
@@ -179,6 +179,7 @@ def inspect_function(fn: Any) -> FunctionInfo:
 
 
 def _inspect(fn: Any) -> FunctionInfo:
+    fn = as_undecorated(fn)
     is_async = inspect.iscoroutinefunction(fn)
     names = keywords_of(fn)
     while isinstance(fn, MEMOIZED):

@@ -1,5 +1,4 @@
-"""Finds the results that need not be computed again: on disk for `Cluster(cache=...)` and
-`Cache.memoize`, and in an earlier run for `reuse=`.
+"""Finds the results that need not be computed again: on disk for a `Cache`, and in an earlier run for `reuse=`.
 
 Both ask the same two questions. Is it the same call? `execution.fingerprints` answers that. Are the files that it used
 unchanged? `observing` records them as `execution.file_facts`, which are checked at each lookup.

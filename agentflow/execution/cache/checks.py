@@ -143,7 +143,6 @@ class Checker:
             call,
             checks.hints,
             holds_hooks=not self._is_batch,
-            is_cached=bool(checks.cache),
             cache=checks.cache,
         )
 

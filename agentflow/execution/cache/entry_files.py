@@ -62,8 +62,10 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
         Whether the call is known to have had the program's own variables, and not copies; see `lost_writes`.
     arguments : bytes
         What is kept of the call's arguments; see `stored_arguments`.
-    version_digest : bytes
-        That of its `CallKey`.
+    version_digest, owner
+        As in its `CallKey`. The first is empty if an earlier release has computed it.
+    seeded : tuple of str
+        The global generators that the call has seeded.
     """
 
     key: bytes
@@ -85,6 +87,12 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     has_shared_variables: bool = False
     arguments: bytes = b""
     version_digest: bytes = b""
+    owner: str = ""
+    seeded: tuple[str, ...] = ()
+
+    def is_of(self, function: str, owner: str) -> bool:
+        """Return whether it may belong to the function with some name, in the class `owner` if that is given."""
+        return self.function == function and (owner == self.owner or not (owner and self.owner))
 
 
 class Found(NamedTuple):

@@ -204,12 +204,12 @@ class CacheFolder:
         """Return the intact entries of tasks, without their values."""
         return self.entries_where(lambda entry: bool(entry.task))
 
-    def calls_of(self, function: str) -> list[Found]:
-        """Return the intact entries of the calls of a function with some name, with their values if those are small."""
+    def calls_of(self, function: str, owner: str) -> list[Found]:
+        """Return the intact entries of the calls of a function, as for `Entry.is_of`, with their values if those are small."""
         copies = (
             copy
             for copy in self._packs.every_copy()
-            if copy.entry.function == function and copy.entry.task and copy.entry.items is None
+            if copy.entry.is_of(function, owner) and copy.entry.task and copy.entry.items is None
         )
         return list(self._latest(copies).values())
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from agentflow.core.scheduling import Call
 from agentflow.execution.cache.folder import CacheFolder
 from agentflow.execution.cache.key_forms import is_counted, split_item
-from agentflow.execution.cache.numbering import CallNumbers
+from agentflow.execution.cache.numbering import CallNumbers, TaskCall
 from agentflow.execution.cache.survey import Reach
 from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.versions import Versions
@@ -21,17 +21,6 @@ from agentflow.execution.fingerprints.package_versions import PackageVersion, fo
 from agentflow.execution.fingerprints.value_hash import digest_of
 from agentflow.execution.submission.repeats import Repeats
 from agentflow.ids import TaskId
-
-
-class TaskCall(NamedTuple):
-    """A task and its call from `number_inputs`, with the label of its `task_seed=` or `batch_size=`."""
-
-    task: TaskId
-    call: Call
-    takes: tuple[TaskId, ...] = ()
-    before: tuple[TaskId, ...] = ()
-    source: TaskId | None = None
-    seed: bytes = b""
 
 
 class FormerDigests(NamedTuple):

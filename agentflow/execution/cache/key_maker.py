@@ -16,11 +16,18 @@ from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.folder import CacheFolder, folder_at
-from agentflow.execution.cache.former_keys import FormerKeys, TaskCall
+from agentflow.execution.cache.former_keys import FormerKeys
 from agentflow.execution.cache.key_forms import ITEM, LIST_OF_RESULTS, ONE_RESULT, KeyForm, Slot
 from agentflow.execution.cache.keys import FROM_TASK, JOINT, SALT, SEED, VERSIONS, CallKey, RunKeys
-from agentflow.execution.cache.numbering import ITEM_ID, CallNumbers, number_handles, number_inputs
-from agentflow.execution.cache.parameters import Name, Parameters, parameters_of, plain_call, row_arguments
+from agentflow.execution.cache.numbering import ITEM_ID, CallNumbers, TaskCall, number_handles, number_inputs
+from agentflow.execution.cache.parameters import (
+    Name,
+    Parameters,
+    owner_of,
+    parameters_of,
+    plain_call,
+    row_arguments,
+)
 from agentflow.execution.cache.reasons import OPTED_OUT, REDEFINED
 from agentflow.execution.cache.survey import Reach
 from agentflow.execution.cache.surveyor import Surveyor
@@ -168,6 +175,7 @@ class _Function(msgspec.Struct, frozen=True):
 
     fn: Any
     name: str
+    owner: str
     own: Fingerprint
     data_digest: bytes
     version_digest: bytes
@@ -209,6 +217,7 @@ class CallKeys:
         """Return one that takes the code so far as it was, and does not hash it again."""
         made = object.__new__(CallKeys)
         vars(made).update(vars(self), _surveyor=self._surveyor.copy(), _functions=self._functions.copy())
+        made._former = None  # it would hash the copy's arguments, and keep them alive
         made._renamed = None if self._renamed is None else self._renamed.copy()
         return made
 
@@ -329,6 +338,7 @@ class CallKeys:
             accepted_digests=() if has_inputs else tuple(each.digest for each in accepted),
             forms=(form, *accepted) if has_inputs else (),
             version_digest=function.version_digest,
+            owner=function.owner,
         )
 
     def _function(self, fn: Any, code: Sequence[Any], fingerprinter: Fingerprinter) -> _Function:
@@ -341,6 +351,7 @@ class CallKeys:
         known = self._functions[key] = _Function(
             fn=fn,
             name=name_of(fn),
+            owner=owner_of(fn),
             own=own,
             data_digest=digests[0],
             version_digest=_version_digest(fn, own, fingerprinter),

@@ -92,6 +92,8 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
         If it has inputs, the form of its key, followed by those from before accepted edits.
     version_digest : bytes
         A short digest of its function, for people.
+    owner : str
+        The `owner_of` its function.
     """
 
     digest: bytes = b""
@@ -108,6 +110,7 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
     built_at: float = 0.0
     forms: tuple[KeyForm, ...] = ()
     version_digest: bytes = b""
+    owner: str = ""
 
     @property
     def ambient(self) -> list[Ambient]:
@@ -135,7 +138,9 @@ class CallKey(msgspec.Struct, frozen=True, array_like=True):
             return b""
         if self.forms:
             return self.forms[0].key(inputs, item, self._position(at))
-        # It has no inputs, or an earlier release has submitted its run.
+        if not (inputs or item):
+            return self.digest
+        # An earlier release has submitted its run.
         return former_key(self.digest, inputs, item, self._position(at))
 
     def former_keys(self, inputs: Sequence[bytes], item: bytes | None, at: int) -> Iterator[bytes]:

@@ -98,7 +98,13 @@ def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) ->
     folder, former_keys = keys.folder, keys.former_keys
     found = folder.find_all(wanted, is_used=is_used, refreshes=False)
     with_former_key = filter(former_keys.__contains__, wanted)
-    current_by_former = {former_keys[key][0]: key for key in with_former_key if key not in found}
+    # Two spellings of a call had an entry each. If one has moved, the other still finds its own.
+    current_by_former = {
+        former_keys[key][0]: key
+        for key in with_former_key
+        if key not in found or not found[key].entry.version_digest
+    }
+    taken = set(found)
     if not current_by_former:
         return found
     moves = []
@@ -106,6 +112,9 @@ def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) ->
         key = current_by_former[former]
         _, call, inputs = former_keys[key]
         if old.entry.created < call.built_at:
+            continue
+        found[key] = old  # it serves unless it moves
+        if key in taken:
             continue
         new = msgspec.structs.replace(
             old.entry,
@@ -115,10 +124,9 @@ def _find_or_move(keys: RunKeys, wanted: Collection[bytes], *, is_used: bool) ->
             versions=tuple(_updated(version, old.entry) for version in old.entry.versions),
         )
         moves.append((old, new))
-        found[key] = old  # it serves unless the move succeeds
     if is_used and moves:
         folder.move(moves)
-    return found | folder.find_all(current_by_former.values(), is_used=False, refreshes=False)
+    return found | folder.find_all([new.key for _, new in moves], is_used=False, refreshes=False)
 
 
 def stale_reason(keys: RunKeys, entry: Entry, *, has_copies: bool = False) -> str:

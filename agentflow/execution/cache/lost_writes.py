@@ -36,9 +36,9 @@ def has_lost_write(keys: RunKeys, entry: Entry) -> bool:
 
 
 def _is_noted(keys: RunKeys, key: bytes) -> bool:
-    if key not in keys.lost_writes:
-        keys.lost_writes[key] = bool(read_note(keys.folder, key, bool))
-    return keys.lost_writes[key]
+    if (is_noted := keys.lost_writes.get(key)) is None:
+        is_noted = keys.lost_writes[key] = bool(read_note(keys.folder, key, bool))
+    return is_noted
 
 
 @functools.lru_cache(256)

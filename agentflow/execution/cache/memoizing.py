@@ -18,6 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util.templates import fields_in
 from agentflow.core.nodes.messages import sendable
 from agentflow.core.scheduling import Call, Workflow
 from agentflow.core.scheduling.signatures import name_of
@@ -27,12 +28,13 @@ from agentflow.execution.cache import lookup, reasons, storing
 from agentflow.execution.cache.accepted_variables import facts_to_check
 from agentflow.execution.cache.ambient import begin_call, end_call
 from agentflow.execution.cache.entry_files import Entry
-from agentflow.execution.cache.former_keys import TaskCall
 from agentflow.execution.cache.key_maker import CallKeys, KeyMaker
 from agentflow.execution.cache.keys import CallKey, RunKeys
+from agentflow.execution.cache.numbering import TaskCall
 from agentflow.execution.cache.observing.hints import Hints, combined
 from agentflow.execution.cache.observing.observation import PATCHES, Findings, Observation
-from agentflow.execution.cache.survey import CodeWatch
+from agentflow.execution.cache.parameters import plain_call
+from agentflow.execution.cache.survey import UNNAMED, CodeWatch
 from agentflow.execution.cache.surveyor import Surveyor
 from agentflow.execution.cache.unstored import warnings_about
 from agentflow.execution.cache.versions import is_unedited
@@ -41,12 +43,16 @@ from agentflow.execution.fingerprints.calls import Fingerprinter
 from agentflow.execution.global_state.calls import call_here, listener
 from agentflow.execution.global_state.chart_settings import changed_rc_params
 from agentflow.execution.task_context.caller_settings import CallerSettings, library_settings
-from agentflow.introspection.memoized import STORES_RESULTS_OF, without_memoize
+from agentflow.introspection.memoized import without_memoize
 from agentflow.task_output.task_warnings import show_as_is
 
 _TASK: Final = "call"
 _CHANGES_ARGUMENT: Final = (
-    "it changes an argument, which a cached result would not; work on a copy, as after `df = df.copy()`"
+    "it changes an argument, which a cached result would not; work on a copy of a table or a list, and pass a seed "
+    "instead of a random generator"
+)
+_CHANGES_SELF: Final = (
+    "it changes an attribute of its object, which a cached result would not; return the value instead"
 )
 
 
@@ -55,20 +61,20 @@ def memoize(fn: Callable[..., Any], maker: KeyMaker) -> Callable[..., Any]:
 
     It is a real function, so that it becomes a method in a class, and is pickled like any other.
     """
-    calls = MemoizedCalls(fn, maker)
+    agentflow_memoized_calls = MemoizedCalls(fn, maker)  # `without_memoize` knows the function by this name
 
     def call(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
-        with calls.begin(args, kwargs) as attempt:
+        with agentflow_memoized_calls.begin(args, kwargs) as attempt:
             if not attempt.is_found:
-                attempt.value = fn(*args, **kwargs)
+                attempt.value = attempt.fn(*args, **kwargs)
         return attempt.value
 
     async def await_call(*args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
-        with calls.begin(args, kwargs) as attempt:
+        with agentflow_memoized_calls.begin(args, kwargs) as attempt:
             if not attempt.is_found:
-                attempt.value = await fn(*args, **kwargs)
+                attempt.value = await attempt.fn(*args, **kwargs)
         return attempt.value
 
     is_async = inspect.iscoroutinefunction(fn) or inspect.iscoroutinefunction(type(fn).__call__)
@@ -77,7 +83,6 @@ def memoize(fn: Callable[..., Any], maker: KeyMaker) -> Callable[..., Any]:
         vars(memoized).update(vars(fn), __wrapped__=fn)
     elif not hasattr(fn, "__name__"):
         memoized.__name__ = name_of(fn)
-    setattr(memoized, STORES_RESULTS_OF, fn)
     return memoized  # type: ignore[no-any-return]
 
 
@@ -165,16 +170,15 @@ class _Attempt:
     is_found = _has_entry = False
     value: Any = None
     _observation: Observation | None = None
-    _hashed: _HashedCode | None = None
-    """Set if the call has a `simple_key`, and otherwise `_call_keys` is."""
     _unstored_reason = ""
     _keys: RunKeys
     _key: CallKey
-    _call_keys: CallKeys
+    _data_before: bytes
     _partial: functools.partial[Any]
     _began: float
 
     def __init__(self, calls: MemoizedCalls, call: Call) -> None:
+        self.fn = calls.fn
         self._calls = calls
         self._call = call
         self._listener = listener.get()
@@ -187,9 +191,7 @@ class _Attempt:
         listener.set(None)
         try:
             PATCHES.hold(self)
-            self._look_up()
-            if not (self.is_found or self._unstored_reason):
-                self._observe()
+            self._begin()
         finally:
             if self._observation is None:
                 listener.set(self._listener)
@@ -199,18 +201,20 @@ class _Attempt:
     def __exit__(self, error_type: type | None, *_: object) -> None:
         has_returned = error_type is None
         if self._observation is not None:
+            # The collector closes an abandoned coroutine in whatever context is running, which keeps its own listener.
+            after = self._listener if listener.get() is self._observation else listener.get()
             listener.set(None)
             try:
                 self._end(self._observation, has_returned=has_returned)
             finally:
-                listener.set(self._listener)
-        # A call that returns None is made for its effects, and needs no warning.
-        if self._unstored_reason and has_returned and self.value is not None:
+                listener.set(after)
+        if self._unstored_reason and has_returned:
             self._calls.warn(self._unstored_reason)
 
     # --- Before the call ------------------------------------------------------------------------------------
 
-    def _look_up(self) -> None:
+    def _begin(self) -> None:
+        """Find the result, or else begin to observe the call if that may be stored."""
         call, maker = self._call, self._calls.maker
         hashed = self._calls.current_code() if call.fn is self._calls.fn else None
         if hashed and (simple := hashed.call_keys.simple_key(call, hashed.key)):
@@ -220,18 +224,20 @@ class _Attempt:
             if self._find(keys, simple) or (maker.folder.refresh() and self._find(keys, simple)):
                 return
             if not hashed.has_other_keys():
-                self._hashed = hashed
+                self._observe(hashed.hints, _present_digest)
                 return
         maker.folder.refresh()
-        self._call_keys = hashed.call_keys.copy() if hashed else self._calls.hash_code(call.fn)
-        keys = maker.of_tasks(self._call_keys, [TaskCall(_TASK, call)], "")
-        self._unstored_reason = keys.calls[_TASK].uncacheable_reason
-        self._find(keys, keys.calls[_TASK])
+        call_keys = hashed.call_keys.copy() if hashed else self._calls.hash_code(call.fn)
+        keys = maker.of_tasks(call_keys, [TaskCall(_TASK, call)], "")
+        key = keys.calls[_TASK]
+        self._unstored_reason = key.uncacheable_reason
+        if key.digest and not self._find(keys, key):
+            self._observe(_hints_of(key), call_keys.data_digest)
 
     def _find(self, keys: RunKeys, call: CallKey) -> bool:
         self._keys, self._key = keys, call
         key = lookup.key_to_find(keys, call, ())
-        found = lookup.find_entries(keys, (key,), is_used=True).get(key) if key else None
+        found = lookup.find_entries(keys, (key,), is_used=True).get(key)
         self._has_entry = found is not None
         if found is None or lookup.stale_reason(keys, found.entry):
             return False
@@ -248,6 +254,7 @@ class _Attempt:
         """Make the outer call depend on all that this one has depended on."""
         has_chart = self._keys.chart_version in entry.versions
         findings = Findings(tuple(facts_to_check(self._keys.folder, entry)), has_chart=has_chart)
+        outer.draws.note_skipped_seeds(entry.seeded)
         accepted = set(entry.facts or ()) - set(findings.facts)
         outer.include(findings, self._declared_files(entry.files), accepted)
 
@@ -255,12 +262,15 @@ class _Attempt:
         of_call = (file for reach in self._key.reaches for file in reach.files)
         return [path for path, _ in (*of_call, *of_result)]
 
-    def _observe(self) -> None:
+    def _observe(self, hints: Hints, digest_of_data: Callable[[Call], bytes]) -> None:
         call = self._call
+        # Unlike a task, the call gets the caller's own objects.
+        self._data_before = digest_of_data(plain_call(call)) if _has_mutable_data(call) else b""
         self._partial = functools.partial(call.fn, *call.args, **call.kwargs)
         begin_call(self._key.ambient, self._partial)
-        hints = self._hashed.hints if self._hashed else _hints_of(self._key)
-        self._observation = Observation(self._partial, hints, is_cached=True, outer=self._outer)
+        self._observation = Observation(
+            self._partial, hints, cache=self._keys.path, is_task=False, outer=self._outer
+        )
         self._began = time.monotonic()
 
     # --- After the call -------------------------------------------------------------------------------------
@@ -282,22 +292,26 @@ class _Attempt:
         if running and running.may_see_cancellation and not running.is_wanted:
             return reasons.CUT_SHORT
         return (
-            storing.why_not_code(self._keys, self._key, self._key.watches, math.inf, ended, has_copies=False)
+            self._why_not_code(ended)
             or findings.uncacheable_reason
             or (running.find_interference() if running else "")
-            or storing.why_not_value(self._call.fn, findings, is_none=self.value is None)
+            or storing.why_not_value(self._call.fn, findings, is_none=False)
             or (_CHANGES_ARGUMENT if self._has_changed_arguments() else "")
         )
 
+    def _why_not_code(self, ended: float) -> str:
+        reason = storing.why_not_code(
+            self._keys, self._key, self._key.watches, math.inf, ended, has_copies=False
+        )
+        changed = fields_in(reasons.CHANGED, reason) if reason else None
+        if changed is None:
+            return reason
+        if changed["part"] == UNNAMED and type(self._call.fn) is MethodType:
+            return _CHANGES_SELF
+        return reasons.CHANGED_MEANWHILE.format(**changed)
+
     def _has_changed_arguments(self) -> bool:
-        """Return whether the call has changed the caller's objects. A task has copies."""
-        call = without_ignored(self._call)
-        if all(map(is_constant, map(type, (*call.args, *call.kwargs.values())))):  # type: ignore[arg-type, unused-ignore]
-            return False
-        if self._hashed:
-            now = self._hashed.call_keys.simple_key(self._call, self._hashed.key)
-            return now is None or now.digest != self._key.digest
-        return self._call_keys.data_digest(call) != Fingerprinter(is_thorough=True).data_digest(call)
+        return bool(self._data_before) and self._data_before != _present_digest(plain_call(self._call))
 
     def _store(self, findings: Findings, ended: float) -> str:
         """Write the result. Return the reason if that has failed."""
@@ -332,3 +346,13 @@ class _Attempt:
 
 def _hints_of(key: CallKey) -> Hints:
     return combined(reach.hints for reach in key.reaches)
+
+
+def _has_mutable_data(call: Call) -> bool:
+    call = without_ignored(plain_call(call))
+    kinds: set[type] = set(map(type, (*call.args, *call.kwargs.values())))
+    return not all(map(is_constant, kinds))
+
+
+def _present_digest(call: Call) -> bytes:
+    return Fingerprinter(is_thorough=True).data_digest(call)

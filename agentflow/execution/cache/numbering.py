@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, Workflow, substitute
 from agentflow.execution.fingerprints.value_hash import digest_of
@@ -15,6 +15,17 @@ ITEM_ID: Final = "item"
 
 _INPUTS: Final = Workflow("inputs")
 """The workflow of the numbered handles that replace those of a call."""
+
+
+class TaskCall(NamedTuple):
+    """A task and its call from `number_inputs`, with the label of its `task_seed=` or `batch_size=`."""
+
+    task: TaskId
+    call: Call
+    takes: tuple[TaskId, ...] = ()
+    before: tuple[TaskId, ...] = ()
+    source: TaskId | None = None
+    seed: bytes = b""
 
 
 class CallNumbers:

@@ -14,9 +14,10 @@ from typing import Any, TypeAlias
 import msgspec
 
 from agentflow.core.scheduling import Call
+from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.values.value_copies import is_constant
-from agentflow.execution.reach.wrappers import Wrapper
-from agentflow.introspection.memoized import without_memoize
+from agentflow.execution.reach.wrappers import Wrapper, unwrapped
+from agentflow.introspection.memoized import as_undecorated, without_memoize
 from agentflow.introspection.reach import defaults_of
 
 Name: TypeAlias = str | int
@@ -120,6 +121,22 @@ def python_function(fn: Any) -> tuple[FunctionType | None, int]:
         method = next((vars(base)["__call__"] for base in type(fn).__mro__ if "__call__" in vars(base)), None)
     method = without_memoize(method)
     return (method, 1) if type(method) is FunctionType else (None, 0)
+
+
+def owner_of(fn: Any) -> str:
+    """Return the name of the class that defines a method, or "" for any other function.
+
+    Examples
+    --------
+    >>> owner_of(Parameters.bind), owner_of(Parameters().bind), owner_of(owner_of)
+    ('Parameters', 'Parameters', '')
+    """
+    fn = as_undecorated(unwrapped(fn))
+    if type(fn) is MethodType:  # `%autoreload` gives its function the name of another class
+        kind = fn.__self__ if isinstance(fn.__self__, type) else type(fn.__self__)
+        return next((base.__name__ for base in kind.__mro__ if name_of(fn) in vars(base)), "")
+    *_, owner, _ = f".{fn.__qualname__ if type(fn) is FunctionType else ''}".split(".")
+    return "" if owner in ("<locals>", "__autoreload_class__") else owner
 
 
 def defaults_by_name(function: FunctionType) -> dict[str, Any]:

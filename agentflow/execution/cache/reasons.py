@@ -22,6 +22,7 @@ LACKED_INPUTS: Final = "it ran without the results of some dependencies"
 CUT_SHORT: Final = "it may have been cut short by its cancellation"
 REDEFINED: Final = "its run was retried with redefined code"
 CHANGED: Final = "{part} changed after the task was submitted"
+CHANGED_MEANWHILE: Final = "{part} changed while it ran"
 WRITTEN: Final = "{part} is changed by the call, and would not be by a cached result"
 KEEPS_ARGUMENTS: Final = (
     "what it keeps in {part} of the module {module} may depend on its arguments, so a result may depend on the calls before "
@@ -37,7 +38,7 @@ class ReasonKind(enum.Enum):
     CHANGED = enum.auto()
     """Something changed while the run was under way, so its calls may have seen different values."""
     WRITTEN = enum.auto()
-    """The call itself changes a variable."""
+    """The call itself changes a variable, or may have."""
     OTHER = enum.auto()
 
 
@@ -73,6 +74,7 @@ _KINDS: Final = {
     LACKED_INPUTS: ReasonKind.INTENDED,
     REDEFINED: ReasonKind.INTENDED,
     CHANGED: ReasonKind.CHANGED,
+    CHANGED_MEANWHILE: ReasonKind.WRITTEN,
     WRITTEN: ReasonKind.WRITTEN,
     KEEPS_ARGUMENTS: ReasonKind.WRITTEN,
 }

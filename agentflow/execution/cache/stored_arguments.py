@@ -11,21 +11,25 @@ import datetime
 import decimal
 import enum
 import functools
-import inspect
 import pickle
 import re
+from collections.abc import Collection
 from pathlib import PurePath
-from types import BuiltinFunctionType, FunctionType
+from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any, Final
 
-from agentflow._util.text import short_repr
+from agentflow._util.text import plural, short_repr
 from agentflow.core.scheduling import Call
 from agentflow.errors.url_secrets import MASK
 from agentflow.execution.cache.parameters import defaults_by_name, plain_call, python_function
 from agentflow.execution.fingerprints.cache_key import ignored_by_task
-from agentflow.execution.reach.wrappers import Wrapper
+from agentflow.execution.fingerprints.files import File
+from agentflow.execution.reach.search import is_users_function
+from agentflow.execution.reach.wrappers import ChunkWrapper, Wrapper
+from agentflow.execution.submission.joblib_calls import JoblibTask
 from agentflow.execution.submission.joint_calls import JointCall
 from agentflow.introspection.lookup import is_a
+from agentflow.introspection.reach import parts_of, reach, wrapped_by
 from agentflow.objects.value_text import is_secret, listed, masked, named_text, value_text
 
 MAX_ARGUMENTS: Final = 32
@@ -35,8 +39,10 @@ TEXT_CHARS: Final = 200
 TUPLE_ITEMS: Final = 8
 """A tuple or list of up to this many numbers is stored as it is."""
 
-_NUMBERS: Final = frozenset({type(None), bool, int, float, complex})
-_PLAIN: Final = _NUMBERS | {datetime.date, datetime.timedelta, decimal.Decimal}
+_PLAIN: Final = frozenset(
+    {type(None), bool, int, float, complex, datetime.date, datetime.timedelta, decimal.Decimal}
+)
+_NEVER_SECRET: Final = (type(None), bool)
 _INT_BITS: Final = 256
 
 _TOKEN_CHARS: Final = 20
@@ -65,9 +71,9 @@ def unpack_arguments(packed: bytes) -> dict[str, Any]:
 
 def _described(call: Call) -> dict[str, Any]:
     ignored = ignored_by_task(call.fn)
-    arguments = list(_by_name(call).items())[:MAX_ARGUMENTS]
+    arguments = list(_by_name(call, ignored).items())[:MAX_ARGUMENTS]
     return {
-        name: MASK if value is not None and _is_secret(name) else _stored(value)
+        name: MASK if type(value) not in _NEVER_SECRET and _is_secret(name) else _stored(value)
         for name, value in arguments
         if name not in ignored
     }
@@ -76,26 +82,55 @@ def _described(call: Call) -> dict[str, Any]:
 _is_secret: Final = functools.lru_cache(1024)(is_secret)
 
 
-def _by_name(call: Call) -> dict[str, Any]:
-    """Return the arguments of a call and the defaults that it leaves, in the order of the parameters."""
+def _by_name(call: Call, ignored: Collection[str]) -> dict[str, Any]:
+    """Return the arguments of a plain call, by the names that decide whether they are masked."""
     fn, args = call.fn, call.args
+    if isinstance(fn, JoblibTask):
+        inner = plain_call(Call(args[0], args[1:], call.kwargs))
+        own = ignored_by_task(inner.fn)
+        return {name: value for name, value in _bound(inner, own).items() if name not in own}
+    if isinstance(fn, ChunkWrapper):
+        keywords = {name: value for name, value in call.kwargs.items() if name != "args"}  # as for `apply`
+        return {"chunk": f"<{plural(len(args[0]), 'item')}>"} | keywords
     if isinstance(fn, Wrapper):
-        keywords = dict(call.kwargs)
-        return fn.named_parts(args[0]) | _numbered(args[1:], 1) | keywords
-    function, bound = python_function(fn)
-    if function is not None and "__wrapped__" in function.__dict__:
-        function, _ = python_function(inspect.unwrap(function))
-    elif function is None and hasattr(fn, "__wrapped__"):
-        function, bound = python_function(inspect.unwrap(fn))
+        others = _bound(plain_call(fn.inner_call(call)), ignored)
+        return fn.named_parts(args[0]) | {
+            name: value for name, value in others.items() if value is not args[0]
+        }
+    if type(fn) is MethodType and not isinstance(fn.__self__, type):
+        return {"self": fn.__self__} | _bound(call, ignored)
+    return _bound(call, ignored)
+
+
+def _bound(call: Call, ignored: Collection[str]) -> dict[str, Any]:
+    """Return the arguments of a call and the defaults that it leaves, in the order of the parameters."""
+    args = call.args
+    function, bound, has_own_decorator = _innermost(call.fn)
     if function is None:
         return _numbered(args, 0) | call.kwargs
     code = function.__code__
     positional = code.co_varnames[bound : code.co_argcount]
     names = code.co_varnames[bound : code.co_argcount + code.co_kwonlyargcount]
-    given = defaults_by_name(function) | dict(zip(positional, args, strict=False)) | call.kwargs
-    if not all(map(given.__contains__, names)):  # a decorator adds arguments, so the positions mean nothing
-        return dict.fromkeys(_numbered(args, 0), MASK) if any(map(_is_secret, names)) else _numbered(args, 0)
+    # The user's decorator may insert an argument, so that any position may be that of a secret.
+    if has_own_decorator and any(_is_secret(name) or name in ignored for name in positional):
+        return dict.fromkeys(_numbered(args, 0), MASK) | call.kwargs
+    given = defaults_by_name(function) | call.kwargs | dict(zip(positional, args, strict=False))
+    if not all(map(given.__contains__, names)):  # it has inserted one
+        return _numbered(args, 0) | call.kwargs
     return {name: given[name] for name in names} | _numbered(args[len(positional) :], len(positional)) | given
+
+
+def _innermost(fn: Any) -> tuple[FunctionType | None, int, bool]:
+    """Return the `python_function` below any decorators, or that of a class, and whether a decorator is the user's."""
+    if isinstance(fn, type):
+        makers = (each for each in (fn.__init__, fn.__new__) if type(each) is FunctionType)  # type: ignore[misc]
+        return next(makers, None), 1, False
+    function, bound = python_function(fn)
+    outermost = function or fn
+    if wrapped_by(outermost) is None:
+        return function, bound, False
+    *decorators, inner = reach([outermost], lambda _: frozenset({"wrapped"}))
+    return python_function(inner)[0], bound, any(map(is_users_function, decorators))
 
 
 def _numbered(args: tuple[Any, ...], first: int) -> dict[str, Any]:
@@ -107,28 +142,42 @@ def _numbered(args: tuple[Any, ...], first: int) -> dict[str, Any]:
 
 def _stored(value: Any) -> Any:
     """Return a small plain value itself, and a short text for any other."""
-    if is_a(value, "numpy", "number", "bool_") and type(plain := value.item()) in _NUMBERS:
-        value = plain
-    elif is_a(value, "pandas", "Timestamp"):
-        value = value.to_pydatetime(warn=False)
+    value = _as_built_in(value)
     kind = type(value)
-    if kind is int and value.bit_length() > _INT_BITS:
-        return "<int>"
-    if kind in _PLAIN or (kind is datetime.datetime and value.tzinfo is None):
+    if _is_small(value) or (kind is datetime.datetime and value.tzinfo is None):
         return value
-    if kind is datetime.datetime and value.utcoffset() is not None:
-        return value.astimezone(datetime.UTC)  # the class of its zone may be a package's
-    if kind in (tuple, list) and len(value) <= TUPLE_ITEMS and _NUMBERS.issuperset(map(type, value)):
+    if kind is datetime.datetime and (offset := value.utcoffset()) is not None:
+        return value.replace(tzinfo=datetime.timezone(offset))  # the class of its zone may be a package's
+    if kind in (tuple, list) and len(value) <= TUPLE_ITEMS and all(map(_is_small, value)):
         return value
-    if issubclass(kind, str | PurePath) and not issubclass(kind, enum.Enum):
+    if kind is str:
         # The end is masked before it is cut off, since the cut may separate a secret from its mark.
-        text = _without_tokens(masked(str(value)[: 2 * TEXT_CHARS]))
+        text = _without_tokens(masked(value[: 2 * TEXT_CHARS]))
         return text if len(text) <= TEXT_CHARS else f"{text[:TEXT_CHARS]}..."
+    if issubclass(kind, str):  # its class may be meant to hide it
+        return _repr(value, TEXT_CHARS)
     return _without_tokens(value_text(value, repr_of=_repr)[:TEXT_CHARS])
 
 
+def _as_built_in(value: Any) -> Any:
+    """Convert a path, or a scalar of NumPy or pandas. Return any other value as it is."""
+    if type(value) in _PLAIN or type(value) is str:
+        return value
+    if issubclass(type(value), File | PurePath) or is_a(value, "numpy", "str_"):
+        return str(value)
+    if is_a(value, "numpy", "number", "bool_") and value.dtype.kind != "m":
+        return value.item()
+    if is_a(value, "pandas", "Timestamp"):
+        return value.to_pydatetime(warn=False)
+    return value.to_pytimedelta() if is_a(value, "pandas", "Timedelta") else value
+
+
+def _is_small(value: Any) -> bool:
+    return value.bit_length() <= _INT_BITS if type(value) is int else type(value) in _PLAIN
+
+
 def _repr(value: Any, chars: int, *, is_field: bool = False) -> str:
-    """Implement `value_text.Repr`. Of the user's objects, only dataclasses and named tuples show their contents."""
+    """Implement `value_text.Repr`. Dataclasses and named tuples show their fields, and other objects their numbers."""
     kind = type(value)
     if issubclass(kind, enum.Enum):
         return f"{kind.__name__}.{value._name_}"
@@ -136,7 +185,7 @@ def _repr(value: Any, chars: int, *, is_field: bool = False) -> str:
         return str(value.__name__)
     if kind is str:
         return repr(_without_tokens(value))
-    if kind in _PLAIN or kind.__module__ in ("datetime", "numpy", "pathlib") or kind is range:
+    if _is_small(value) or kind.__module__ in ("datetime", "numpy", "pathlib") or kind is range:
         return short_repr(value, chars)
     if not is_field and (fields := _fields_of(value)):
         of_field = functools.partial(_repr, is_field=True)
@@ -149,7 +198,10 @@ def _fields_of(value: Any) -> dict[str, Any]:
     if dataclasses.is_dataclass(value):
         shown = (field.name for field in dataclasses.fields(value) if field.repr)
         return {name: getattr(value, name, None) for name in shown}
-    return dict(zip(getattr(value, "_fields", ()), value, strict=False)) if isinstance(value, tuple) else {}
+    if isinstance(value, tuple):
+        return dict(zip(getattr(value, "_fields", ()), value, strict=False))
+    attributes = (part for part in parts_of(value, frozenset({"attribute"})) if type(part.name) is str)
+    return {name: part for _, name, part in attributes if type(part) in (int, float) and name[:1] != "_"}
 
 
 def _without_tokens(text: str) -> str:

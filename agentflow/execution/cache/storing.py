@@ -31,6 +31,8 @@ from agentflow.execution.file_facts.facts import ABSENT, Aspect, Fact
 from agentflow.execution.file_facts.paths import is_within
 from agentflow.execution.fingerprints.cache_key import ignored_by_task
 from agentflow.execution.fingerprints.value_hash import combine_digests
+from agentflow.execution.reach.wrappers import function_in
+from agentflow.introspection.memoized import as_undecorated
 
 
 class Unstorable(Exception):
@@ -80,13 +82,18 @@ def why_not_code(
 
 def why_not_value(fn: Any, findings: Findings, *, is_none: bool) -> str:
     """Return the reason if a call was made for its effect, or its result is random; else ""."""
-    is_for_effect = is_none and not findings.is_among_values
+    # Whoever memoizes a function means None as an answer.
+    is_for_effect = is_none and not (findings.is_among_values or _is_memoized(function_in(fn)))
     if is_for_effect and not any(
         fact.aspect is Aspect.OUTPUT and fact.state != ABSENT for fact in findings.facts
     ):
         return reasons.RETURNED_NONE
     is_random = findings.randomness and "random" not in ignored_by_task(fn)
     return findings.randomness if is_random else ""
+
+
+def _is_memoized(fn: Any) -> bool:
+    return as_undecorated(fn) is not fn
 
 
 def entry_of_call(
@@ -116,6 +123,8 @@ def entry_of_call(
         has_shared_variables=not findings.had_copies,
         arguments=findings.arguments[0] if findings.arguments else b"",
         version_digest=call.version_digest,
+        owner=call.owner,
+        seeded=findings.seeded,
     )
 
 
@@ -172,7 +181,7 @@ def why_unwritten(error: Exception, path: str) -> str:
     """Return the `Receipt.unstored_reason` for an error in writing to the cache."""
     if isinstance(error, FileNotFoundError):
         return f"its worker does not see the folder {path}"
-    return f"its worker cannot write to {path} ({error})"
+    return f"the process that ran it cannot write to {path} ({error})"
 
 
 def _undeclared(

@@ -20,7 +20,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from agentflow._util.live_handles import USES_HANDLE, LiveHandle
+from agentflow._util.live_handles import USES_CLUSTER, USES_HANDLE, LiveHandle
 from agentflow._util.text import a_kind
 from agentflow.core.values.value_copies import library_of
 from agentflow.execution.fingerprints.cache_key import how_to_ignore
@@ -53,10 +53,7 @@ _PANDAS_INTERNALS: Final = frozenset(
 _ADVICE: Final = (
     "pass data as an argument, and make a model or a connection in a function with @af.once_per_process"
 )
-_SUBMITS: Final = "it uses a cluster, and the cache cannot follow the tasks that it submits"
-_CALL_DIRECTLY: Final = (
-    "decorate their functions with @cache.memoize and call them directly, or return a workflow"
-)
+_IS_GENERATOR: Final = "it is a generator"
 
 
 class Incomparable(Exception):
@@ -83,13 +80,11 @@ class Incomparable(Exception):
     def reason(self, subject: str, parameter: str = "") -> str:
         """Return the explanation for the user. It names `subject` and its `parameter` if no variable was recorded."""
         cause, advice = self.args
-        if cause == USES_HANDLE:  # no remedy applies
-            return USES_HANDLE
-        if cause == _SUBMITS:  # leaving the cluster out of the key would give a stale result
-            return f"{cause}; {advice}"
+        if cause in (USES_HANDLE, USES_CLUSTER):  # leaving it out of the key is no remedy
+            return str(cause)
         text = f"{self._location or subject} cannot be compared with what it was: {cause}; {advice}"
         if not self._location:
-            return f"{text}. {how_to_ignore(parameter)}" if parameter else text
+            return f"{text}. {how_to_ignore(parameter)}" if parameter and cause != _IS_GENERATOR else text
         # Other advice is about code, such as `eval`, which no single variable accounts for.
         return f"{text}. {how_to_ignore(self.variable if advice == _ADVICE else '')}"
 
@@ -161,7 +156,9 @@ def parts_of(value: Any) -> Parts:
     if issubclass(kind, LiveHandle):
         raise Incomparable(USES_HANDLE)
     if is_a(value, "agentflow.cluster.api", "ClusterAPI"):
-        raise Incomparable(_SUBMITS, _CALL_DIRECTLY)
+        raise Incomparable(USES_CLUSTER)
+    if kind is types.GeneratorType:
+        raise Incomparable(_IS_GENERATOR, "pass a list")
     if issubclass(kind, types.BuiltinFunctionType):
         return _builtin(value)
     if is_a(value, "numpy", "ndarray"):

@@ -3,9 +3,12 @@
 import collections
 import dataclasses
 import datetime
+import functools
 import shutil
+import types
 from pathlib import Path
 
+import joblib
 import numpy as np
 import pandas as pd
 import pytest
@@ -13,7 +16,7 @@ from cached import Notebook
 
 import agentflow as af
 
-OWN = ["created_at", "run_s", "version", "not_loaded"]
+OWN = ["created_at", "run_s", "version", "outdated", "not_loaded"]
 SOURCE = """
 SCALE = 1
 def fit(depth, rate=0.5): return {"loss": SCALE * rate / depth, "depth": -depth}
@@ -62,7 +65,7 @@ def test_the_rows_of_batches_and_of_apply_have_their_own_arguments(book, cache):
         cluster.map(abs, [-1, -2], chunksize=2).wait()
     assert sorted(cache.table("fits").iloc[:, :3].to_numpy().tolist()) == [[1, 2, 2], [2, 2, 4], [3, 2, 6]]
     assert cache.table("total").iloc[0, :3].to_dict() == {"a": 1, "b": 2, "result": 3}
-    assert cache.table(abs).iloc[0, :2].to_dict() == {"item": [-1, -2], "result": [1, 2]}
+    assert cache.table(abs).iloc[0, :2].to_dict() == {"chunk": "<2 items>", "result": [1, 2]}
 
 
 @dataclasses.dataclass
@@ -76,6 +79,11 @@ class Noisy:
         raise AssertionError("the cache must not call this")
 
 
+class Hidden(str):
+    __slots__ = ()
+
+
+EAST = datetime.timezone(datetime.timedelta(hours=9))
 Point = collections.namedtuple("Point", "x y")
 KEY = "4fT9xQ2mZp7LwB3nVc8K"
 NOON = datetime.datetime(2024, 1, 2, 12)
@@ -87,6 +95,11 @@ NOON = datetime.datetime(2024, 1, 2, 12)
         (None, None),
         (np.float32(0.5), 0.5),
         (10**100, "<int>"),
+        ((10**100,), "(<int>)"),
+        (pd.Timedelta("1h"), datetime.timedelta(hours=1)),
+        (datetime.datetime.min.replace(tzinfo=EAST), datetime.datetime.min.replace(tzinfo=EAST)),
+        (types.SimpleNamespace(alpha=0.5, login="tiger", _size=1), "SimpleNamespace(alpha=0.5)"),
+        (Hidden("tiger"), "<Hidden>"),
         (NOON.date(), NOON.date()),
         (pd.Timestamp(NOON, tz="Asia/Tokyo"), pd.Timestamp("2024-01-02 03:00", tz="UTC")),
         ((64, 32), (64, 32)),
@@ -116,6 +129,68 @@ def test_only_small_plain_arguments_are_stored_and_secrets_are_masked(book, cach
     stored = b"".join(file.read_bytes() for file in book.entries())
     assert b"tiger" not in stored
     assert KEY.encode() not in stored
+
+
+def with_connection(fn):
+    @functools.wraps(fn)
+    def wrapper(*args):
+        return fn("connection", *args)
+
+    return wrapper
+
+
+@with_connection
+def query(connection, password, limit=10):
+    return limit
+
+
+def log_in(user, password):
+    return 1
+
+
+@af.cache_key(ignore="login")
+def fetch(row, login):
+    return 1
+
+
+def test_no_way_of_submitting_stores_a_named_or_ignored_secret(book, cache):
+    frame = pd.DataFrame({"a": [1, 2]})
+    with book.cluster() as cluster:
+        for fn in (log_in, fetch):
+            cluster.apply(fn, frame, args=("tiger",), axis=1).result()
+            cluster.apply(fn, frame.groupby("a"), args=("tiger",)).result()
+            cluster.apply(fn, frame.a, args=("tiger",), chunksize=2).result()
+            cluster.starmap(fn, [("ann", "tiger")], chunksize=2).result()
+            with cluster.as_joblib():
+                joblib.Parallel(n_jobs=2)([joblib.delayed(fn)("ann", "tiger")])
+        cluster.submit(query, "tiger", 5).result()
+        cluster.submit(len, [cluster.submit(Settings, 0.1, "tiger")]).result()
+    stored = [found.entry.arguments for found in cache._folder.results()]
+    assert len(stored) > 12
+    assert b"tiger" not in b"".join(stored)
+
+
+def test_a_row_says_which_of_its_files_has_changed(cache, tmp_path):
+    (file := tmp_path / "rate.txt").write_text("1")
+    scaled = cache.memoize(lambda x: x * int(file.read_text()))
+    scaled(1)
+    file.write_text("10")
+    scaled(2)
+    first, second = cache.table(scaled).outdated
+    assert (first.endswith("rate.txt changed"), second) == (True, pd.NA)
+
+
+def test_methods_of_one_name_are_listed_and_cleared_by_their_class(book, cache):
+    method = "    def __init__(self, k): self.k = k\n    @cache.memoize\n    def score(self): return {}\n"
+    source = f"cache = af.Cache(FOLDER + '/cache')\nclass A:\n{method.format(1)}class B:\n{method.format(2)}"
+    names = book.restart(source)
+    a, b = names["A"](3), names["B"](4)
+    assert (a.score(), b.score()) == (1, 2)
+    for function in (a.score, names["A"].score, "A.score"):
+        assert cache.table(function).iloc[:, :2].to_numpy().tolist() == [["A(k=3)", 1]]
+    assert len(cache.table("score")) == 2
+    cache.clear(a.score)
+    assert cache.table("score").result.tolist() == [2]
 
 
 def test_the_arguments_are_those_from_before_the_call(book, cache):

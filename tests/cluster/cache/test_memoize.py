@@ -1,18 +1,23 @@
 """`Cache.memoize` caches a call in the caller's thread, as the cluster does a task."""
 
 import asyncio
+import contextvars
+import functools
 import pickle
 import shutil
 import threading
 import warnings
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
 import pandas as pd
 import pytest
-from cached import Notebook
-from polling import SOON
+from cached import Notebook, as_release_0_9
+from polling import SOON, until_collected
 
 import agentflow as af
+from agentflow._util.system.garbage import gc_paused
 from agentflow.task_output.task_warnings import NotCached
 
 pytestmark = pytest.mark.filterwarnings("error")
@@ -365,11 +370,94 @@ def test_a_call_that_changes_its_argument_does_so_every_time(book):
     assert "changes an argument" in text
 
 
-@pytest.mark.parametrize("result", ["None", "af.Workflow()"])
-def test_none_and_workflows_are_not_stored_and_need_no_warning(book, result):
-    names = book.run(f"@cache.memoize\ndef f(): return {result}")
-    names["f"]()
-    assert names["cache"].entries().empty
+def test_a_change_is_noticed_in_arguments_that_share_a_part_and_in_those_of_a_partial(book):
+    cache, log = af.Cache(book.cache), []
+    push = book.run("def push(items, holder=None): items.append(1); return 1")["push"]
+    for call in (lambda: cache.memoize(push)(log, [log]), cache.memoize(functools.partial(push, log))):
+        _, [text, *_] = warnings_of(call)
+        assert "changes an argument" in text
+    assert (len(log), len(cache.entries())) == (4, 0)
+
+
+def test_a_method_that_changes_its_object_does_so_every_time(book):
+    model = book.run("class Model:\n    n = 0\n    @cache.memoize\n    def fit(self): self.n += 1; return 1")[
+        "Model"
+    ]()
+    _, [text] = warnings_of(model.fit)
+    assert (model.n, "changes an attribute of its object" in text) == (2, True)
+
+
+def test_none_is_an_answer_but_a_workflow_is_not_stored(book):
+    names = book.run("@cache.memoize\ndef f(x): called('f'); return af.Workflow() if x == 'flow' else None")
+    with book.cluster() as cluster:
+        for _ in range(2):
+            assert (names["f"](1), cluster.submit(names["f"], 2).result()) == (None, None)
+            assert isinstance(names["f"]("flow"), af.Workflow)
+    assert (len(book.calls()), len(names["cache"].entries())) == (4, 2)
+
+
+@pytest.mark.parametrize("module", ["random", "np.random"])
+def test_draws_that_follow_a_seed_which_a_hit_has_skipped_are_not_stored(book, module):
+    names = book.run(f"""
+@cache.memoize
+def data(): {module}.seed(1); return {module}.random()
+@cache.memoize
+def outer(): {module}.seed(2); return data() + {module}.random()
+""")
+    names["data"]()
+    _, [text] = warnings_of(names["outer"])
+    assert "unseeded" in text
+    assert "task_seed" not in text
+    assert names["cache"].entries().function.tolist() == ["data"]
+
+
+def test_the_options_of_a_task_do_not_reach_a_memoized_method(book):
+    with book.cluster() as cluster:
+        run = cluster.map(book.run(MODEL)["Model"](2).score, [1], max_running=1, cache=False)
+        assert run.result() == [2]
+
+
+def test_an_inner_coroutine_may_be_abandoned_or_outlast_its_caller(book):
+    names = book.run("""
+import gc
+@cache.memoize
+async def pausing(): await asyncio.sleep(0); return 1
+@cache.memoize
+def collecting(): gc.collect(); return Path(FOLDER, "north.txt").read_text()
+@cache.memoize
+@af.cache_key(ignore="started")
+async def starting(): started.append(asyncio.ensure_future(late())); await asyncio.sleep(0); return 1
+@cache.memoize
+async def late(): await asyncio.sleep(0); await asyncio.sleep(0); return os.listdir(FOLDER) and 2
+async def both(): return await starting(), await started[0]
+started = []
+""")
+    with gc_paused():
+        cycle = [names["pausing"]()]
+        contextvars.copy_context().run(cycle[0].send, None)
+        cycle.append(cycle)
+        del cycle
+        assert names["collecting"]() == "1"
+    book.write(north=2)
+    assert names["collecting"]() == "2"
+    assert asyncio.run(names["both"]()) == (1, 2)
+
+
+def test_a_call_that_starts_a_cluster_is_not_stored(book):
+    source = "@cache.memoize\ndef total():\n    with af.Cluster(masters=1) as it: return it.submit(abs, -1).result()"
+    values, [text] = warnings_of(book.run(source)["total"])
+    assert (values, "it uses a cluster" in text) == ([1, 1], True)
+
+
+def test_no_argument_is_kept_alive_by_the_keys_of_an_earlier_release(book):
+    cache = af.Cache(book.cache)
+    with as_release_0_9(book.cache):
+        pass
+    size, array = cache.memoize(lambda values: values.size), np.ones(3)
+    reference = weakref.ref(array)
+    assert size(array) == 3
+    del array
+    until_collected(reference)
 
 
 @pytest.mark.parametrize("order", [1, -1])

@@ -281,3 +281,19 @@ def test_a_map_over_a_task_of_release_0_9_is_up_to_date_and_then_shares_its_item
         assert reasons(cluster, flow) == {}
         assert cluster.submit(flow).result() == cluster.map(names["label"], TEXTS).result() == expected
         assert (reasons(cluster, flow), book.calls()) == ({}, [])
+
+
+def test_two_spellings_of_release_0_9_each_keep_their_answer_until_a_retry(tmp_path):
+    book = Notebook(tmp_path, in_ipython=False)
+    ask = book.restart("import time\ndef ask(q): return time.perf_counter_ns()")["ask"]
+    with book.cluster() as cluster:
+
+        def answers():
+            return cluster.submit(ask, "hi").result(), cluster.submit(ask, q="hi").result()
+
+        with as_release_0_9(book.cache):
+            expected = answers()
+        assert len(set(expected)) == 2
+        assert [answers(), answers()] == [expected, expected]
+        new = cluster.submit(ask, q="hi").wait().retry(failed_only=False).result()
+        assert answers() == (new, new)

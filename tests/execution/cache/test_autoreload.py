@@ -194,3 +194,13 @@ def test_results_are_found_across_a_restart_in_both_directions(tmp_path, executo
         assert cell(mapped) == ([3, 3], 2)
         save(file, source, 1)
         assert cell(mapped) == ([2, 2], 2)
+
+
+def test_a_memoized_method_runs_the_code_of_its_key(editing, restarted, file):
+    source = "import agentflow as af\ncache = af.Cache('cache')\n" + CLASS.format("@cache.memoize", "self")
+    for fee in (1, 2, 3):
+        save(file, source, fee)
+        key_in(editing, file, "module.Shop")
+        assert editing("answer = module.Shop().price()") == 1 + fee
+    key_in(restarted, file, "module.Shop")
+    assert restarted("answer = module.Shop().price()") == 4

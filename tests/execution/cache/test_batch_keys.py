@@ -11,8 +11,8 @@ from cached import cached_tasks
 
 import agentflow as af
 from agentflow.core.scheduling import Call
-from agentflow.execution.cache.former_keys import TaskCall
 from agentflow.execution.cache.key_maker import CallKeys, KeyMaker
+from agentflow.execution.cache.numbering import TaskCall
 from agentflow.execution.cache.values import pack
 from agentflow.execution.fingerprints import value_parts
 from agentflow.execution.fingerprints.calls import Fingerprinter

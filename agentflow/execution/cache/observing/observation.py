@@ -85,6 +85,8 @@ class Findings(msgspec.Struct, frozen=True, array_like=True):
     """The notes that the cache needs on what its memoized helpers have made; see `memo_settings`."""
     arguments: tuple[bytes, ...] = ()
     """The `Entry.arguments` of a call that may be cached, or those of each of its rows."""
+    seeded: tuple[str, ...] = ()
+    """The global generators that it has seeded."""
 
 
 def clock_reason(fn: Any, args: Sequence[Any], kwargs: Mapping[str, Any], hints: Sequence[Hints]) -> str:
@@ -124,10 +126,10 @@ class Observation:
         Those of all its code.
     holds_hooks : bool
         Whether it puts the hooks in place itself, as a call without a batch must.
-    is_cached : bool
-        Whether its result is meant for a cache, which keeps some of its arguments.
     cache : str
-        For a task, the folder of that cache.
+        The folder for which its result is meant, if any. Some of its arguments are then kept.
+    is_task : bool
+        False for the call of a memoized function.
     outer : Observation, optional
         That of the call within which a memoized function makes this one.
 
@@ -157,8 +159,8 @@ class Observation:
         code: Hints,
         *,
         holds_hooks: bool = True,
-        is_cached: bool = False,
         cache: str = "",
+        is_task: bool = True,
         outer: Observation | None = None,
     ) -> None:
         if listener.get() is not None:  # a worker's thread may have been started by a task
@@ -166,7 +168,7 @@ class Observation:
         self.is_open = True
         self._call = call
         self._code = code
-        self._cache = cache
+        self._cache_of_task = cache if is_task else ""
         self._holds_hooks = holds_hooks
         if holds_hooks:
             PATCHES.hold(self)
@@ -180,7 +182,7 @@ class Observation:
         readers = filter(bypasses_hook, (function_in(call.func), *arguments))
         if unhooked := code.unhooked or next((reader.__name__ for reader in readers), ""):
             self.uncacheable_reason = _UNHOOKED.format(unhooked)
-        self.draws = Draws(code.uses_random)
+        self.draws = Draws(code.uses_random, is_task=is_task)
         if outer is not None:
             self.draws.report_to(outer.draws, only_seeds="random" in ignored_by_task(call.func))
         if code.reading_memos:
@@ -188,7 +190,7 @@ class Observation:
             self.uncacheable_reason = self.uncacheable_reason or self._memo_use.uncacheable_reason
         self._began = time.monotonic()
         try:
-            if is_cached:
+            if cache:
                 self._packed_arguments = pack_arguments(call)
             self._begin(arguments)
         except Exception as error:
@@ -246,20 +248,23 @@ class Observation:
 
     def is_stored_call(self, fn: Any, cache: str) -> bool:
         """Return True, once, if this task is itself a call of a memoized function, and uses that function's cache."""
-        if cache != self._cache or isinstance(self._call.func, ChunkWrapper):
+        if cache != self._cache_of_task or isinstance(self._call.func, ChunkWrapper):
             return False
         called = function_in(self._call.func)
         called = called.__func__ if type(called) is MethodType else called
         if called is fn or without_memoize(called) is not fn:
             return False
-        self._cache = ""  # any further call is a recursive one
+        self._cache_of_task = ""  # any further call is a recursive one
         return True
 
     def include(self, inner: Findings, declared: Iterable[bytes], accepted: Iterable[Fact]) -> None:
-        """Depend on all that a call of a memoized function depends on. Call it while nothing observes.
+        """Depend on all that a call of a memoized function depends on.
 
         That call has `declared` some files, and has `accepted` changes of some environment variables.
         """
+        self.notice(Observation._include, (inner, declared, accepted), {})
+
+    def _include(self, inner: Findings, declared: Iterable[bytes], accepted: Iterable[Fact]) -> None:
         is_ignored = inner.uncacheable_reason.startswith(_ASKS_CLOCK) and not _about_clock(
             self._call.func, ""
         )
@@ -342,10 +347,16 @@ class Observation:
             settings = tuple(made.items())
         memos = self._code.memos
         randomness = self.draws.close(value)
+        findings = Findings(
+            uncacheable_reason=reason,
+            randomness=randomness,
+            has_chart=self.has_chart,
+            settings=settings,
+            arguments=self._packed_arguments,
+            seeded=self.draws.seeded_generators(),
+        )
         if not (self._files or memos):
-            return Findings(
-                (), reason, randomness, self.has_chart, settings=settings, arguments=self._packed_arguments
-            )
+            return findings
         spare_secs = (time.monotonic() - self._began) * HASHING_SHARE
         files = self.files
         facts, change = files.close(memos, self._window)
@@ -359,13 +370,8 @@ class Observation:
                 for fact in facts
                 if fact.aspect is not Aspect.CONTENTS or not is_within(os.fsdecode(fact.path), self._declared)
             ]
-        return Findings(
-            facts_to_store(facts, spare_secs),
-            reason,
-            randomness,
-            self.has_chart,
-            settings=settings,
-            arguments=self._packed_arguments,
+        return msgspec.structs.replace(
+            findings, facts=facts_to_store(facts, spare_secs), uncacheable_reason=reason
         )
 
     def _why_files_were_missed(self, facts: list[Fact]) -> str:

@@ -9,6 +9,8 @@ A draw that only sets the length of a pause does not count, nor does a seed that
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from agentflow._util.patching import Patches
@@ -33,7 +35,8 @@ class Draws:
     The call's threads share it, and change its fields in single operations.
     """
 
-    def __init__(self, uses_random: bool) -> None:
+    def __init__(self, uses_random: bool, *, is_task: bool = True) -> None:
+        self._is_task = is_task
         self.unseeded = ""
         """What it has drawn from, apart from the global generators."""
         self.identifiers: list[str] = []
@@ -42,8 +45,8 @@ class Draws:
         self._before: dict[str, object] = {}
         self._seeded: set[str] = set()
         self._has_drawn_before_seed = False
-        self._seeds_for: Draws | None = None
-        self._draws_for: Draws | None = None
+        self._outer: Draws | None = None
+        self._reports_draws = False
         if uses_random:
             self.suspect(PYTHON)
         _undecided.add(self)
@@ -52,16 +55,34 @@ class Draws:
 
     def report_to(self, outer: Draws, *, only_seeds: bool) -> None:
         """Count what this call does for the call that makes it, too. The user may have asked to keep its first result."""
-        self._seeds_for = outer
-        if not only_seeds:
-            self._draws_for = outer
-            if PYTHON in self._before:
-                outer.suspect(PYTHON)
+        self._outer, self._reports_draws = outer, not only_seeds
+        if PYTHON in self._before:
+            self.suspect(PYTHON)
+
+    def _concerned(self, *, by_seed: bool = False) -> Iterator[Draws]:
+        """Yield this call and the outer ones for which its draws count, or its seeds."""
+        draws: Draws | None = self
+        while draws is not None:
+            yield draws
+            draws = draws._outer if by_seed or draws._reports_draws else None
+
+    def seeded_generators(self) -> tuple[str, ...]:
+        """Return the global generators that the call has seeded."""
+        return tuple(each for each in (PYTHON, NUMPY) if each in self._seeded) if self._seeded else ()
+
+    def note_skipped_seeds(self, generators: Iterable[str]) -> None:
+        """Note that an inner call would have seeded some generators, but came from the cache. Later draws differ for that."""
+        for generator in filter(sys.modules.__contains__, generators):
+            for draws in self._concerned(by_seed=True):
+                draws._seeded.discard(generator)
+                draws._suspect(generator)
 
     def suspect(self, generator: str) -> None:
         """Count any further change of a global generator, unless the call has seeded it."""
-        if self._draws_for:
-            self._draws_for.suspect(generator)
+        for draws in self._concerned():
+            draws._suspect(generator)
+
+    def _suspect(self, generator: str) -> None:
         if generator not in self._before and generator not in self._seeded:
             self._before[generator] = STATES[generator]()
         if generator == NUMPY:
@@ -69,8 +90,10 @@ class Draws:
 
     def seed(self, generator: str) -> None:
         """Note that the call is about to seed a global generator."""
-        if self._seeds_for:
-            self._seeds_for.seed(generator)
+        for draws in self._concerned(by_seed=True):
+            draws._seed(generator)
+
+    def _seed(self, generator: str) -> None:
         if generator == NUMPY and Router.is_refused:
             self.unseeded = "a global generator of NumPy that other tasks may seed too"
         # With `random`, the change so far may be that of another task which seeds it too.
@@ -79,19 +102,19 @@ class Draws:
             return
         self._seeded.add(generator)
         self._before.pop(generator, None)
-        self.suspect(generator)
+        self._suspect(generator)
 
     def close(self, value: Any) -> str:
         """Return the reason if the call's result is random, or ""."""
         _undecided.discard(self)
-        if self._draws_for:
-            self._draws_for.identifiers += self.identifiers
+        if self._outer and self._reports_draws:
+            self._outer.identifiers += self.identifiers
         advanced = next(filter(self._has_advanced, (PYTHON, NUMPY)), "") if self._before else ""
         if self._has_drawn_before_seed:
             advanced = NUMPY
         if self.unseeded or advanced:
             source = self.unseeded or f"the global generator of {advanced}"
-            option = "" if self.unseeded else " submit it with task_seed=1,"
+            option = " submit it with task_seed=1," if self._is_task and not self.unseeded else ""
             return f"it drew unseeded random numbers from {source}; pass a seed or `random_state`,{option} or {_KEEP}"
         if self.torch.has_drawn():
             return (
@@ -104,10 +127,10 @@ class Draws:
 
     def note(self, source: str, stack: Caller) -> None:
         """Note a generator that the operating system seeds."""
-        if self._draws_for:
-            self._draws_for.note(source, stack)
-        if source not in self._seeded and may_affect_result(stack):
-            self.unseeded = source
+        unseeded = [draws for draws in self._concerned() if source not in draws._seeded]
+        if unseeded and may_affect_result(stack):
+            for draws in unseeded:
+                draws.unseeded = source
 
     def _has_advanced(self, generator: str) -> bool:
         return generator in self._before and self._before[generator] != STATES[generator]()
