@@ -32,7 +32,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.nodes.master import Master
 from agentflow.core.raft import Stored
 from agentflow.core.record import Record
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.core.scheduling.task_options import implemented_by
 from agentflow.core.scheduling.tasks import PriorityLike, TaskPriority
 from agentflow.core.scheduling.workflow import TaskFunction
@@ -140,7 +140,7 @@ class ClusterAPI(Watchable, SuggestsNames):
     @implemented_by(_submit)
     def submit(
         self,
-        work: Workflow | TaskFunction[Result_co],
+        work: Workflow | TaskHandle[Result_co] | MapHandle | TaskFunction[Result_co],
         *args: Any,
         retries: int = 0,
         timeout: float | None = None,
@@ -163,9 +163,10 @@ class ClusterAPI(Watchable, SuggestsNames):
 
         Parameters
         ----------
-        work : Workflow or callable
+        work : Workflow, handle or callable
             A workflow, or a function to call once with the remaining arguments. Keywords that `Workflow.add` defines
-            (`priority`, `group`, ...) are options of that task.
+            (`priority`, `group`, ...) are options of that task. A handle, such as `flow["daily"]`, runs only that task
+            or map and its dependencies, and the run's result is its result.
         retries, timeout, max_running, rate_limit : optional
             How often a failed call is repeated; the seconds after which a call fails; the most calls of the function at
             once; and the most per unit of time, such as "10/s".

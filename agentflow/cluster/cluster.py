@@ -50,6 +50,9 @@ from agentflow.cluster.script_end import leave_all
 from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
+from agentflow.core.scheduling.handles import Handle
+from agentflow.core.scheduling.subgraphs import resolve_handle, whole_of
+from agentflow.core.task_ids import ParsedId
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.task_context.initializer import initializer_of
@@ -328,13 +331,15 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """The cluster's cache, which can list and clear its results; None if it has none."""
         return self._runs.cache
 
-    def outdated(self, flow: Workflow | Callable[..., Any], *args: Any, **options: Any) -> pd.DataFrame:
+    def outdated(
+        self, flow: Workflow | Handle | Callable[..., Any], *args: Any, **options: Any
+    ) -> pd.DataFrame:
         """Return the tasks that a submission would not find in the cache, and why. Nothing is run or loaded.
 
         Parameters
         ----------
-        flow : Workflow or method
-            A workflow, or one of `cluster.map`, `cluster.apply` and `cluster.submit`.
+        flow : Workflow, handle or method
+            A workflow, the handle of one of its tasks, or one of `cluster.map`, `cluster.apply` and `cluster.submit`.
         *args, **options
             The arguments of that method, as in `cluster.outdated(cluster.map, fetch, urls)`.
 
@@ -366,13 +371,18 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         """
         from agentflow.cluster.cache import flow_meant, outdated_frame
 
-        flow = flow_meant(self, flow, args, options)
+        flow = flow_meant(self, resolve_handle(flow), args, options)
         if self.cache is None:
             raise InvalidConfig(
                 "this cluster has no cache, so every task would run; af.Cluster(cache='folder') has one",
                 field="cache",
             )
-        return outdated_frame(self.cache, flow, self._runs.settings_for_tasks())
+        whole = whole_of(flow)  # the keys of a subgraph are those of its workflow
+        frame = outdated_frame(self.cache, whole, self._runs.settings_for_tasks())
+        if whole is flow:
+            return frame
+        is_needed = [task in flow or ParsedId(task).stem in flow.expansions for task in frame["task"]]
+        return frame.loc[is_needed].reset_index(drop=True)
 
     # --- More ways to submit work ---------------------------------------------------------------------------
 
@@ -405,7 +415,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
     def schedule(
         self,
-        work: Workflow | Callable[[], Any],
+        work: Workflow | Handle | Callable[[], Any],
         *,
         every: timedelta | float | None = None,
         cron: str | None = None,
@@ -420,8 +430,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
 
         Parameters
         ----------
-        work : Workflow or callable
-            A workflow, or a function without arguments. If the function returns a workflow, that runs too.
+        work : Workflow, handle or callable
+            A workflow, or a function without arguments. If the function returns a workflow, that runs too. A handle
+            stands for its task and the dependencies that it has now.
         every : timedelta or float, optional
             The interval in seconds. Intervals are counted from 1970, so `every=3600` means on the hour.
         cron : str, optional
@@ -450,7 +461,9 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
         from agentflow.cluster.schedule import Schedule, replace_schedules
 
         self._backend.check_open()
-        schedule = Schedule(self._runs, work, every=every, cron=cron, name=name, timezone=timezone)
+        schedule = Schedule(
+            self._runs, resolve_handle(work), every=every, cron=cron, name=name, timezone=timezone
+        )
         with self._replacing:
             self._schedules = replace_schedules(self._schedules, schedule)
         return schedule

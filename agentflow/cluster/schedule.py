@@ -34,6 +34,7 @@ from agentflow.core.control.ticks import key_of, open_run_of
 from agentflow.core.scheduling import MapHandle, Option, TaskHandle, Workflow
 from agentflow.core.scheduling.cron import Cron
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.subgraphs import target_of
 from agentflow.errors import Closed, InvalidConfig, NoQuorum, NotLeader, Refused, Unknown
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_user_source
@@ -307,8 +308,11 @@ _SHOWN_BY_REPR: Final = (
 
 
 def plain_name(work: Work) -> str:
-    """Return the name of a workflow or function."""
-    return work.name if isinstance(work, Workflow) else name_of(work)
+    """Return the name of a workflow or function. Two tasks of one workflow may each have a schedule."""
+    if not isinstance(work, Workflow):
+        return name_of(work)
+    target = target_of(work)
+    return work.name if target is None else f"{work.name}.{target}"
 
 
 def default_name(work: Work) -> str:

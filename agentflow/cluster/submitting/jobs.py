@@ -18,6 +18,7 @@ from agentflow.cluster.submitting.submit import (
 from agentflow.core.scheduling import Option, Workflow
 from agentflow.core.scheduling.batch_sizes import batch_size_of
 from agentflow.core.scheduling.signatures import takes_keyword
+from agentflow.core.scheduling.subgraphs import resolve_handle
 from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import Keep
 from agentflow.introspection.lookup import is_a
@@ -37,7 +38,8 @@ _OF_SUBMISSION: Final = Job._fields[1:]
 
 
 def job_of_submit(work: Any, args: tuple[Any, ...], words: dict[str, Any]) -> Job:
-    """Return the job of a workflow or of one call."""
+    """Return the job of a workflow, of one of its tasks, or of one call."""
+    work = resolve_handle(work)
     own = {name: words.pop(name, None) for name in _OF_SUBMISSION}
     if isinstance(work, Workflow):
         return Job(flow_of(work, args, words), **own)

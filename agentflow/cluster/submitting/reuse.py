@@ -24,6 +24,7 @@ from agentflow.cluster.submitting.handle_checks import handle_in
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.scheduling import Call, TriggerRule, Workflow
 from agentflow.core.scheduling.handles import find_handles
+from agentflow.core.scheduling.subgraphs import target_of
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.task_ids import expander_id, item_id
 from agentflow.errors import ObjectLost, Unpicklable
@@ -42,7 +43,7 @@ from agentflow.execution.cache.values import CachedValue, receipt_of
 from agentflow.execution.file_facts.facts import describe_change
 from agentflow.execution.fingerprints.calls import code_digest
 from agentflow.execution.submission.compile import CallTable, Keep, kept_tasks
-from agentflow.execution.submission.marks import CodeMarks
+from agentflow.execution.submission.marks import CodeMarks, is_readable
 from agentflow.execution.task_context.caller_settings import CallerSettings
 from agentflow.ids import AttemptId, TaskId
 
@@ -123,9 +124,10 @@ def reusable(
 
     rerun_reasons: dict[TaskId, str] = {}
     maps: dict[TaskId, TaskId] = {}
-    same = unchanged(
-        run.flow, flow, was=run.marks, now=marks, call_of=call_of, reasons=rerun_reasons, maps=maps
-    )
+    was, now = run.marks, marks
+    if was is not None and is_readable(was) and (target_of(run.flow) or target_of(flow)):
+        was, now = _with_ids(was, run.flow), _with_ids(now, flow)
+    same = unchanged(run.flow, flow, was=was, now=now, call_of=call_of, reasons=rerun_reasons, maps=maps)
     results = _Results(run, made, tables)
 
     # No fingerprint covers the globals that an initializer sets in another process.
@@ -212,6 +214,16 @@ def reusable(
             some_of(again),
         )
     return found
+
+
+def _with_ids(marks: CodeMarks, flow: Workflow) -> CodeMarks:
+    """Return marks by which a task equals only one with its id.
+
+    Equal calls are otherwise matched in their order, so in a subgraph the second would take the result of the first.
+    """
+    seeds = marks.get("seeds", {})
+    labels = {task: seeds.get(task, b"") + ascii(task).encode() for task in flow}
+    return {**marks, "seeds": labels, "retries": [_with_ids(each, flow) for each in marks.get("retries", ())]}
 
 
 def _lacked_set_up(table: CallTable, task: TaskId) -> bool:

@@ -179,7 +179,7 @@ class TaskHandle(Ordered, SuggestsNames, Generic[Result_co]):
 
     `Workflow.add`, `Workflow.task` and `workflow["id"]` return handles. `handle["key"]` refers to a part
     of the result, and `first >> second` makes one task run after another. Calling a handle runs the task's
-    function immediately, outside the workflow.
+    function immediately, outside the workflow. `cluster.submit(handle)` runs the task and its dependencies.
 
     Examples
     --------

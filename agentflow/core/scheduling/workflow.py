@@ -192,6 +192,11 @@ class Workflow(Viewable, SuggestsNames):
     _batch_sizes: Mapping[TaskId, int] = MappingProxyType({})
     """The `batch_size=` of each map that has one."""
 
+    _target: TaskId | None = None
+    _whole: Workflow | None = None
+    _cut_maps: Mapping[TaskId, tuple[TaskId, ...]] = MappingProxyType({})
+    """For a subgraph: its final task, the workflow that it was cut from, and all items of the maps that it has only in part."""
+
     _unlisted: tuple[tuple[TaskId, ...], CallColumns] | None = None
     """The ids and calls of a map that was the workflow's first addition. They apply until `calls` is read."""
 
@@ -570,6 +575,8 @@ class Workflow(Viewable, SuggestsNames):
         >>> flow.ends()
         [<MapHandle 'abs' of 'open': 2 tasks>]
         """
+        if (target := self._target) is not None:
+            return [target if target in self._nodes else self.maps[target]]
         needed = set(chain.from_iterable(filter(None, self._dependencies())))
         needed.update(self.sources)  # another run's result is an input, even of a map without items
         if len(self.maps) == 1 and not needed:
@@ -588,7 +595,7 @@ class Workflow(Viewable, SuggestsNames):
         return list(found.values())
 
     def __getitem__(self, task: TaskId) -> Handle:
-        """Return the handle of a task or a map.
+        """Return the handle of a task or a map. Submitting it runs only that and its dependencies.
 
         Examples
         --------
@@ -1206,9 +1213,8 @@ def outline(flow: Workflow) -> Workflow:
     """Return a copy of a workflow's tasks, dependencies and settings, without functions and arguments."""
     made, search = Workflow.__new__(Workflow), ArgumentSearch(HANDLE_TYPES)
     made.__dict__ = dict(vars(flow), calls={}, _functions={}, _search=search)
-    made.__dict__.pop("rows", None)
-    made.__dict__.pop("row_layout", None)
-    made.__dict__.pop("_unlisted", None)
+    for name in ("rows", "row_layout", "_unlisted", "_whole"):
+        made.__dict__.pop(name, None)
     made.tasks = Tasks(made._nodes, search, made._draw_anew)
 
     def own(handle: Any) -> Any:

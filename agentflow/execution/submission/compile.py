@@ -559,7 +559,7 @@ def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
     for task, source in flow.expansions.items():
         if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
             call = flow.calls[task]
-            is_taken_whole = source in find_handles((call.args[1:], call.kwargs))
+            is_taken_whole = source.id in ids_of(find_handles((call.args[1:], call.kwargs)))
             if not is_taken_whole and flow.tasks[task].when == _DEFAULTS.when:
                 yield source.id, task
 

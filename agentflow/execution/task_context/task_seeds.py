@@ -24,8 +24,8 @@ from agentflow._util.patching import FOR_TASKS
 from agentflow.core.control.commands import TaskWarning
 from agentflow.core.nodes.messages import Order, sendable
 from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.handles import item_ids
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.subgraphs import all_item_ids
 from agentflow.core.scheduling.workflow import nodes_in
 from agentflow.core.task_ids import item_position
 from agentflow.errors.user_code import module_of
@@ -69,8 +69,9 @@ def seeds_of(flow: Workflow) -> dict[TaskId, TaskSeed]:
     if not values:
         return {}
     places: dict[TaskId, int | None] = dict.fromkeys(flow.expansions)
-    for tasks in filter(None, map(item_ids, flow.maps.values())):
-        first = flow.calls.get(tasks[0])
+    for stem in flow.maps:
+        tasks = all_item_ids(flow, stem)
+        first = next(filter(None, map(flow.calls.get, tasks)), None)
         step = len(first.args[0]) if first and isinstance(first.fn, ChunkWrapper) else 1
         places.update(zip(tasks, itertools.count(flow.first_item, step)))
     return {task: TaskSeed(value, places.get(task, task)) for task, value in values.items()}

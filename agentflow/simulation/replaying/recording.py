@@ -12,7 +12,7 @@ from typing import Any
 from agentflow.backends.worker_spec import MAX_TASKS
 from agentflow.cluster.runs.run import Run
 from agentflow.core.control.commands import ClientCommand, KeyGet, KeySet, key_call
-from agentflow.core.scheduling import Workflow
+from agentflow.core.scheduling import MapHandle, TaskHandle, Workflow
 from agentflow.ids import NodeId, TaskId
 from agentflow.runtime.virtual import VirtualDriver
 from agentflow.simulation.replaying.journal import Journal
@@ -173,8 +173,11 @@ def write_retry(run: Run, tasks: tuple[TaskId, ...], everything: bool) -> str:
 
 def write_submit(work: Any, *args: Any, **kwargs: Any) -> str:
     """Return the source of a submission; a workflow is referred to by its name."""
-    if isinstance(work, Workflow):
-        name = "".join(c if c.isalnum() else "_" for c in work.name)
+    flow, subscript = (
+        (work.flow, f"[{work.id!r}]") if isinstance(work, TaskHandle | MapHandle) else (work, "")
+    )
+    if isinstance(flow, Workflow):
+        name = "".join(c if c.isalnum() else "_" for c in flow.name)
         given = "".join(f", {key}={source_of(value)}" for key, value in kwargs.items())
-        return f"sim.submit({name}{given})  # a workflow of {len(work.tasks)} tasks"
+        return f"sim.submit({name}{subscript}{given})  # a workflow of {len(flow.tasks)} tasks"
     return call_of("submit", work, *args, **kwargs)
