@@ -273,6 +273,12 @@ class Run:
         if isinstance(value, Handle) and value.key is not None:
             outcome = gathered([outcome]) if isinstance(outcome, Failure) else value_of(outcome[value.key])
             self.tasks[f"{prefix}{value.id}[{value.key}]"] = outcome
+        if (
+            isinstance(value, Handle)
+            and isinstance(outcome, Failure)
+            and (items := self.items_of(prefix + value.id))
+        ):
+            return self.resolve([Output(self, each) for each in items], prefix, inputs)
         inputs.append(outcome)
         if isinstance(outcome, Failure):
             return Missing()
@@ -312,13 +318,16 @@ class Run:
             return gathered([self.tasks[each] for each in self.maps[task]])
         return self.tasks[task]
 
+    def items_of(self, task):
+        return self.maps.get(task) or self.late_maps.get(task)
+
     def output(self, task=None):
         return Output(self, task)
 
     def result(self, task=None):
         task = getattr(task, "id", task) or list(self.nodes)[-1]
         read = caught if self.return_exceptions else value_of
-        if items := self.maps.get(task) or self.late_maps.get(task):
+        if items := self.items_of(task):
             return [read(self.tasks[each]) for each in items]
         return read(self.outcome(task))
 

@@ -88,8 +88,8 @@ def test_a_home_of_format_1_is_opened(home):
 
 def test_a_home_of_a_newer_format_is_refused(home):
     path = home / "cluster.json"
-    path.write_text(json.dumps(json.loads(path.read_text()) | {"format": 11}))
-    with pytest.raises(af.InvalidConfig, match="has format 11, this agentflow supports up to 10"):
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"format": 12}))
+    with pytest.raises(af.InvalidConfig, match="has format 12, this agentflow supports up to 11"):
         af.Cluster(home=home)
 
 

@@ -227,8 +227,8 @@ def test_another_programs_database_is_refused_and_left_alone(open_disk, tmp_path
 
 def test_a_newer_format_is_refused(open_disk, path):
     filled(open_disk, path)
-    edit(path, "PRAGMA user_version = 11")
-    with pytest.raises(InvalidConfig, match="format 11"):
+    edit(path, "PRAGMA user_version = 12")
+    with pytest.raises(InvalidConfig, match="format 12"):
         open_disk()
 
 

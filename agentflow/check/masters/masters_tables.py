@@ -228,7 +228,8 @@ def task_facts(plane: Plane) -> Iterable[TaskFact]:
             strict = run.option(task).when == "all_success" and task not in relisted
             ends = run.grafts[task].ends if task in run.grafts else ()
             first = [each for each in run.dependencies[task] if each not in ends and each not in run.borrowed]
-            needs = tuple(run.ids[each] for each in first) if strict else ()
+            required = [each for each in first if not run.option(each).returns_error] if strict else []
+            needs = tuple(run.ids[each] for each in required)
             yield TaskFact(run.submitted_at, "submitted", run.id, name, deps=needs)
         yield from (fact for fact in _facts_of(run, started[run.id]) if fact.task not in placeholders)
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.core.control.runs import SETTLED, StateCode
 from agentflow.core.scheduling import MapHandle
-from agentflow.core.scheduling.handles import item_ids
+from agentflow.core.scheduling.handles import item_ids, returns_exception
 from agentflow.core.task_ids import ParsedId, expander_id, item_id
 from agentflow.ids import TaskId
 
@@ -59,6 +59,13 @@ def items_of_dynamic_map(run: RunProgress, task: TaskId) -> list[int]:
     """Return the positions of the items that a map over another task's result has so far, in order."""
     names = itertools.takewhile(run.position.__contains__, (item_id(task, at) for at in itertools.count()))
     return [at for at in map(run.find, names) if at not in run.retired]
+
+
+def items_in_place_of(run: RunProgress, at: int) -> list[int]:
+    """Return the items of a settled dynamic map with `return_exceptions=True` if a failure has kept it from joining them."""
+    name = run.ids[at]
+    has_no_list = name in run.flow.expansions and run.states[at] != StateCode.COMPLETED
+    return items_of_dynamic_map(run, name) if has_no_list and returns_exception(run.flow, name) else []
 
 
 def only_map(run: RunProgress) -> MapHandle | None:

@@ -21,6 +21,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.runs.task_errors import ErrorSource, TaskErrors, reason_of
 from agentflow.cluster.runs.unattended import Runs, names_of, wanted_among
 from agentflow.core.control.runs import StateCode
+from agentflow.core.scheduling.handles import returns_exception
 from agentflow.errors import TaskFailed
 from agentflow.ids import RunId
 from agentflow.introspection.cells import cell_events, current_shell
@@ -99,7 +100,12 @@ def _has_ended(run: RunProgress) -> bool:
 def _must_be_raised(run: RunProgress) -> bool:
     # A run that outlives this program may be meant for another one, unless this one has waited for it.
     is_ours = run.backend.deployment.holds_nodes or run.is_followed
-    return is_ours and _has_unread_failure(run) and not run.flow.returns_exceptions
+    if not (is_ours and _has_unread_failure(run)) or run.flow.returns_exceptions:
+        return False
+    failed_ends = (
+        run.ids[at] for at in final_tasks(run) if run.states[run.roots.get(at, at)] == StateCode.FAILED
+    )
+    return bool(run.why_mixed()) or not all(returns_exception(run.flow, end) for end in failed_ends)
 
 
 def _why_raised(failed: list[RunProgress]) -> str:

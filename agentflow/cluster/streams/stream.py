@@ -30,12 +30,12 @@ from agentflow.cluster.streams.call_window import WindowEntry
 from agentflow.cluster.streams.feeder import Batch, Feeder
 from agentflow.cluster.streams.read_ahead import ReadAhead
 from agentflow.cluster.streams.thread_bound import is_bound_to_thread
-from agentflow.cluster.submitting.jobs import pop_return_exceptions
 from agentflow.cluster.submitting.slot_shortage import count_slots
 from agentflow.cluster.submitting.submit import check_iterables, map_flow, warn_of_zipped_constant
 from agentflow.core.scheduling.batch_sizes import batch_size_of
 from agentflow.core.scheduling.call_limits import calls_at_once
 from agentflow.core.scheduling.map_items import length_of
+from agentflow.core.scheduling.returned_exceptions import pop_return_exceptions
 from agentflow.core.scheduling.signatures import name_of
 from agentflow.core.scheduling.task_options import options_of_map
 from agentflow.errors import AgentflowError, InvalidConfig, Refused, TaskFailed, UpstreamFailed

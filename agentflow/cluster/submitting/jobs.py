@@ -15,9 +15,9 @@ from agentflow.cluster.submitting.submit import (
     map_flow,
     yield_to_function,
 )
-from agentflow.core.scheduling import Option, Workflow
+from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.batch_sizes import batch_size_of
-from agentflow.core.scheduling.signatures import takes_keyword
+from agentflow.core.scheduling.returned_exceptions import pop_return_exceptions
 from agentflow.core.scheduling.subgraphs import resolve_handle
 from agentflow.errors import InvalidConfig
 from agentflow.execution.submission.compile import Keep
@@ -72,14 +72,6 @@ def job_of_apply(fn: Any, rows: Any, words: dict[str, Any]) -> Job:
         # If a row fails, the results of the other chunks exist only as intermediate values.
         own["keep"] = True
     return _job(apply_flow(fn, rows, chunksize, words), own, returns_exceptions)
-
-
-def pop_return_exceptions(fn: Any, words: dict[str, Any]) -> bool:
-    """Remove `return_exceptions=` from the keywords and return it, unless it is an argument of the function."""
-    word = "return_exceptions"
-    if type(words.get(word)) is Option:
-        return bool(words.pop(word).value)
-    return word in words and not takes_keyword(fn, word) and bool(words.pop(word))
 
 
 def _pop_map_options(

@@ -168,7 +168,9 @@ def reusable(
         if same[task] in tables.with_effects:
             return False
         if task in flow.expansions:
-            return task in items and maps[task] == same[task] and items[task][1]
+            # After a retry of its items alone, a map is still skipped, and its readers have seen the failures.
+            is_joined = run.states[run.position[same[task]]] == StateCode.COMPLETED
+            return is_joined and task in items and maps[task] == same[task] and items[task][1]
         if hits is not None:
             if same[task] in tables.inner:  # the cache has the tasks of the workflow
                 return False

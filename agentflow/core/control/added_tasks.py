@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 from collections.abc import Iterable, Sequence
+from typing import Any
 
 import msgspec
 
@@ -137,22 +138,27 @@ def _set_items(run: RunState, gather: int, items: Sequence[int]) -> None:
 
 
 def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> list[int]:
-    """Expand the maps over an unfinished map, so that item i waits only for item i. Return the ready items.
+    """Expand the maps over an unfinished map, so that item i waits only for item i. Return the new items.
 
     This is used once a result has `Rules.large_bytes`: waiting for the whole list would keep all in memory at once.
     Size must not decide which items run, so it is also used just before the failure of an item reaches its dependents.
+    A map with a trigger rule is expanded only then, and the rule applies to each item.
     """
     sources = run.dependencies[gather][1:]
-    ready: list[int] = []
+    added: list[int] = []
     for expander in tuple(run.streams.get(gather, ())):
         others = [each for each in run.dependencies[expander] if each != gather]
         unfinished = sum(run.state[each] != StateCode.COMPLETED for each in others)
-        if unfinished and not has_failure:
-            continue  # the next large result tries again
+        has_rule = run.option(expander).when != "all_success"
+        if (unfinished or has_rule) and not has_failure:
+            continue  # the next large result or a failure tries again
         run.streams[gather].remove(expander)
         if run.state[expander] != StateCode.PENDING or run.tries[expander]:
             continue
-        if any(run.state[each] == StateCode.SKIPPED for each in others):
+        lacks_input = any(
+            run.state[each] == StateCode.SKIPPED and not run.returns_error(each) for each in others
+        )
+        if lacks_input and not has_rule:
             continue  # the whole map will be skipped
         outcomes = SETTLED.intersection(run.state[each] for each in sources)
         if outcomes - {StateCode.COMPLETED} and not has_failure:
@@ -163,13 +169,12 @@ def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> li
         else:
             ordinals = [0] * len(sources)
         needs = [(each, *others) for each in sources]
-        added = _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, ordinals)
-        ready += [task for task in added if not run.waiting[task]]
+        added += _append_items(run, expander, TaskKind.STREAMED_ITEM, needs, waiting, ordinals)
         _drop_inputs(run, expander, TaskKind.STREAMED_EXPAND)
         is_unread = all(run.kind(each) is TaskKind.STREAMED_EXPAND for each in run.after(gather))
         if is_unread and not run.is_kept(gather):
             _drop_inputs(run, gather, TaskKind.OPTIONAL_GATHER)
-    return ready
+    return added
 
 
 def _drop_inputs(run: RunState, task: int, kind: TaskKind) -> None:
@@ -212,6 +217,8 @@ def _append_items(
         run.later[task] = [gather]
         run.kinds[task] = kind
         run.item_of[task] = (expander, start + i)
+        if kind is TaskKind.STREAMED_ITEM and run.option(task).when != "all_success":
+            run.tallies[task] = Tally()
         if run.is_lean and run.is_kept(expander):  # the map has side effects
             keep_value(run, task)
         if priority != run.option(task).priority:
@@ -303,7 +310,7 @@ def retire_graft(run: RunState, task: int) -> None:
     dependencies[task] = dependencies[task][: len(dependencies[task]) - len(former.ends)]
     option_of[task], run.kinds[task] = former.option, former.kind
     run.dependencies, run.option_of = dependencies, option_of
-    if former.kind is TaskKind.CALL and run.option(task).when != "all_success":
+    if former.kind is not TaskKind.ITEM and run.option(task).when != "all_success":
         run.tallies[task] = Tally()
     for end in former.ends:
         run.later[end].remove(task)
@@ -319,7 +326,12 @@ def grafted_tasks(run: RunState, made: Graft) -> list[int]:
 
 
 def _digest_of(grown: Grown) -> bytes:
-    return hashlib.blake2b(msgspec.msgpack.encode(grown), digest_size=16).digest()
+    # Snapshots before format 12 have digests of options without their last field, `returns_error`.
+    options: Any = [
+        each if each.returns_error else msgspec.structs.astuple(each)[:-1] for each in grown.options
+    ]
+    encoded = msgspec.msgpack.encode(msgspec.structs.replace(grown, options=options))
+    return hashlib.blake2b(encoded, digest_size=16).digest()
 
 
 def _join(run: RunState, task: int, made: Graft) -> None:

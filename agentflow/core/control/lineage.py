@@ -51,7 +51,8 @@ class Affected:
         self.tasks.add(task)
         is_joining = run.rules.reruns_readers and task in run.grafts
         self._need(run.grafts[task].ends if is_joining else run.inputs(task))
-        if run.rules.reruns_readers and run.state[task] == StateCode.COMPLETED:
+        has_result = run.state[task] == StateCode.COMPLETED or run.returns_error(task)
+        if run.rules.reruns_readers and has_result:
             self._to_outdate.append(task)
 
     def _need(self, inputs: Sequence[int]) -> None:

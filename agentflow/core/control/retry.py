@@ -14,6 +14,7 @@ from itertools import chain, filterfalse
 from agentflow.core.control.added_tasks import retire_graft
 from agentflow.core.control.commands import ErrorReport, TaskKind
 from agentflow.core.control.lineage import Affected
+from agentflow.core.control.partial_maps import update_item_dependencies
 from agentflow.core.control.ranges import stretches
 from agentflow.core.control.retention import note_reopened
 from agentflow.core.control.runs import SETTLED, Reopened, RunState, StateCode, Tally
@@ -93,11 +94,13 @@ def reopen(
 
 def recount(run: RunState, task: int) -> Decision:
     """Recount the outcomes of a task's dependencies, and return the decision of its trigger rule."""
-    needs = run.dependencies[task]
     if run.kind(task) is TaskKind.INPUT:
         return Decision.WAIT
     if task in run.retired:
         return Decision.SKIP
+    if run.gather_of and run.rules.has_partial_maps:
+        update_item_dependencies(run, task)
+    needs = run.dependencies[task]
     tally = Tally()
     for each in needs:
         state = run.state[each]

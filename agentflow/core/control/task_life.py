@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import heapq
 import zlib
+from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from itertools import chain
 
@@ -29,6 +30,7 @@ from agentflow.core.control.limits.lending import reclaim_slots
 from agentflow.core.control.limits.rates import STALE_SECS
 from agentflow.core.control.limits.sharing import share_with_fewer
 from agentflow.core.control.lineage import needed_among
+from agentflow.core.control.partial_maps import is_partial_map, reads_items
 from agentflow.core.control.poison import enqueue_or_isolate, is_testing
 from agentflow.core.control.prefetch import pace_after
 from agentflow.core.control.retention import keep_value, note_end, note_unstored, note_value
@@ -160,13 +162,18 @@ def _complete(tables: Tables, completion: Completion) -> None:
         fail(tables, run, task, ErrorReport("DuplicateTask", problem))
         return
     if run.streams and completion.bytes >= run.rules.large_bytes and task in run.item_of:
-        for item in stream_items(run, run.gather_of[run.item_of[task][0]]):
-            tables.make_ready(run, item)
+        _start_items(tables, run, stream_items(run, run.gather_of[run.item_of[task][0]]))
     if completion.is_unstored:
         note_unstored(run, task)
     elif run.budget >= 0:
         note_value(run, task, completion)
     settle(tables, run, task, StateCode.COMPLETED)
+
+
+def _start_items(tables: Tables, run: RunState, items: Iterable[int]) -> None:
+    for item in items:
+        if not run.waiting[item]:
+            tables.make_ready(run, item)
 
 
 def _is_outdated(tables: Tables, completion: Completion) -> bool:
@@ -433,31 +440,54 @@ def propagate(tables: Tables, run: RunState, task: int) -> None:
                 tables.make_ready(run, dependent)
         return
     pending = [task]
-    while pending:
+    # These gain dependencies that have settled. They are counted anew once nothing is pending, or some would count twice.
+    to_recount: OrderedDict[int, None] = OrderedDict()
+
+    def apply(decision: Decision, dependent: int, *causes: int) -> None:
+        if decision is Decision.RUN:
+            tables.make_ready(run, dependent)
+        elif decision is Decision.SKIP:
+            _record_root_cause(run, dependent, *causes)
+            mark_settled(tables, run, dependent, StateCode.SKIPPED)
+            pending.append(dependent)
+
+    while pending or to_recount:
+        if not pending:
+            reader, _ = to_recount.popitem(last=False)
+            apply(recount(run, reader), reader)
+            continue
         settled = pending.pop()
-        is_failed_item = (
-            settled in run.item_of and run.state[settled] != COMPLETED and settled not in run.retired
-        )
-        if is_failed_item and run.rules.reruns_readers:
-            gather = run.gather_of[run.item_of[settled][0]]
-            if run.streams.get(gather):
-                for item in stream_items(run, gather, has_failure=True):
-                    tables.make_ready(run, item)
+        streamed = _stream_past_failure(run, settled)
+        if run.rules.has_partial_maps:
+            to_recount.update(dict.fromkeys(streamed))
+        else:
+            _start_items(tables, run, streamed)
         for dependent in run.after(settled):
             run.waiting[dependent] -= 1
-            if run.state[dependent] != StateCode.PENDING:
+            if run.state[dependent] != StateCode.PENDING or dependent in to_recount:
                 continue
-            decision = _decide(run, dependent, settled)
-            if decision is Decision.RUN:
-                tables.make_ready(run, dependent)
-            elif decision is Decision.SKIP:
-                _record_root_cause(run, dependent, settled)
-                mark_settled(tables, run, dependent, StateCode.SKIPPED)
-                pending.append(dependent)
+            if reads_items(run, dependent, settled):
+                to_recount[dependent] = None
+            else:
+                apply(_decide(run, dependent, settled), dependent, settled)
+
+
+def _stream_past_failure(run: RunState, settled: int) -> list[int]:
+    """Expand the maps over a map in which an item has no result, and return their items."""
+    if (
+        not (run.streams and run.rules.reruns_readers)
+        or run.state[settled] == COMPLETED
+        or settled in run.retired
+    ):
+        return []
+    if settled in run.item_of:
+        return stream_items(run, run.gather_of[run.item_of[settled][0]], has_failure=True)
+    # In a chain of maps, a gatherer is skipped before its items, which wait to be recounted.
+    return stream_items(run, settled, has_failure=True) if is_partial_map(run, settled) else []
 
 
 def _decide(run: RunState, task: int, settled: int) -> Decision:
-    succeeded = run.state[settled] == StateCode.COMPLETED
+    succeeded = run.state[settled] == StateCode.COMPLETED or run.takes_error(task, settled)
     tally = run.tallies.get(task)
     if tally is None:
         if not succeeded and not run.is_excused(task, settled) and _has_failed(run, settled):
@@ -465,14 +495,14 @@ def _decide(run: RunState, task: int, settled: int) -> Decision:
         if run.waiting[task]:
             return Decision.WAIT
         return Decision.SKIP if run.tallies and _has_skipped_input(run, task) else Decision.RUN
-    _count_outcome(tally, run, settled)
+    _count_outcome(tally, run, settled, succeeded=succeeded)
     total = len(run.dependencies[task])
     return decide(run.option(task).when, total, tally.succeeded, tally.failed, tally.skipped)
 
 
-def _count_outcome(tally: Tally, run: RunState, settled: int) -> None:
+def _count_outcome(tally: Tally, run: RunState, settled: int, *, succeeded: bool) -> None:
     """Add the outcome of a settled dependency to a tally."""
-    if run.state[settled] == StateCode.COMPLETED:
+    if succeeded:
         tally.succeeded += 1
     elif _has_failed(run, settled):
         tally.failed += 1
@@ -498,7 +528,7 @@ def _record_root_cause(run: RunState, task: int, *first: int) -> None:
     if run.option(task).when == "all_failed":
         return  # skipped because a dependency did not fail, so there is no root cause
     for dependency in (*first, *run.dependencies[task]):
-        if _has_failed(run, dependency):
+        if _has_failed(run, dependency) and not run.takes_error(task, dependency):
             run.root[task] = dependency if run.state[dependency] in FAILED_STATES else run.root[dependency]
             return
 

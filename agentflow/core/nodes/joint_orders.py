@@ -36,7 +36,10 @@ def carrier_of(rows: Sequence[Order]) -> Order:
     """Return the order that stands for these. It has the inputs of all, beginning with its own."""
     inputs = dict.fromkeys(pair for row in rows for pair in row.inputs)
     missing = dict.fromkeys(pair for row in rows for pair in row.missing)
-    return replace(rows[0], rows=tuple(rows), inputs=tuple(inputs), missing=tuple(missing))
+    errors = dict.fromkeys(error for row in rows for error in row.errors)
+    return replace(
+        rows[0], rows=tuple(rows), inputs=tuple(inputs), missing=tuple(missing), errors=tuple(errors)
+    )
 
 
 def rows_in(orders: Sequence[Order]) -> Sequence[Order]:

@@ -10,12 +10,14 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from agentflow._util.text import shorten
 from agentflow.core.control.added_tasks import origin_of
-from agentflow.core.control.commands import TaskKind
+from agentflow.core.control.commands import ErrorReport, TaskKind
+from agentflow.core.control.partial_maps import items_among
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.queue.batching import expected_secs
 from agentflow.core.control.retention import is_consumable
-from agentflow.core.control.runs import RunState
+from agentflow.core.control.runs import RunState, StateCode
 from agentflow.core.control.tables import Start
 from agentflow.core.nodes.messages import Order, growth_of
 from agentflow.errors import NoSuchTask, Refused
@@ -23,12 +25,14 @@ from agentflow.ids import AttemptId, RunId
 
 CALL = TaskKind.CALL
 
+_MESSAGE_CHARS = 200
+
 
 def orders_for(starts: Sequence[Start], batch: AttemptId = 0) -> list[Order]:
     """Return the orders for one slot: for a single attempt, or for those of a batch."""
     run = starts[0].run
     made_here = {start.task: start.attempt for start in starts} if batch and run.order else {}
-    if run.kinds or run.within or run.tallies:
+    if run.kinds or run.within or run.tallies or (run.targets and run.has_gaps):
         orders = [_order(start.attempt, run, start.task, batch, made_here) for start in starts]
     else:
         orders = _plain_orders(starts, run, batch, made_here)
@@ -60,13 +64,13 @@ def _order(
     needs = run.dependencies[task]
     if kind is TaskKind.JOIN:
         base, maker, needs = (grafted := run.grafts[task]).base, grafted.attempt, grafted.ends
+    value = run.value
+    failed = [need for need in needs if run.takes_error(task, need)] if run.has_gaps else []
     # A value that is being recomputed has attempt -1. The worker then reports the input as lost.
     needs_all_inputs = kind is TaskKind.JOIN or run.option(task).when == "all_success"
-    value = run.value
-    if needs_all_inputs:
-        inputs = [(need - base, made_here.get(need) or value[need]) for need in needs]
-    else:
-        inputs = [(need - base, value[need]) for need in needs if value[need] >= 0]
+    missing = dict.fromkeys(failed if needs_all_inputs else [need for need in needs if value[need] < 0])
+    inputs = [(need - base, made_here.get(need) or value[need]) for need in needs if need not in missing]
+    maps = items_among(run, needs) if missing else {}
     call, item = run.item_of.get(task, (task, -1))
     return Order(
         attempt=attempt,
@@ -80,7 +84,7 @@ def _order(
         item=item,
         duration=run.option(task).duration,
         inputs=tuple(inputs),
-        missing=missing_of(run, task, base) if not needs_all_inputs else (),
+        missing=tuple((need - base, run.state[need]) for need in missing),
         base=base,
         locks=run.option(task).locks,
         level=run.level,
@@ -91,7 +95,22 @@ def _order(
         opened=_opened(run),
         has_retries=run.option(task).retries > 0,
         is_joint=run.option(task).joint is not None,
+        errors=tuple((need - base, *_error_of(run, need)) for need in failed),
+        partial_maps=tuple((each - base, tuple(at - base for at in maps[each])) for each in maps),
+        missing_item=needs[0] - base if kind is TaskKind.STREAMED_ITEM and needs[0] in missing else -1,
     )
+
+
+def _error_of(run: RunState, task: int) -> tuple[AttemptId, ErrorReport]:
+    """Return the attempt and the report of the exception because of which a task has no result."""
+    cause = run.root.get(task, task)
+    report = run.errors.get(cause)
+    if run.state[task] == StateCode.SKIPPED and cause == task:
+        return -1, ErrorReport("TaskSkipped", report.message if report else "")
+    if report is None:  # the cause was cancelled, or is being retried
+        return -1, ErrorReport("UpstreamFailed", f"{run.ids[cause]!r} has no result")
+    # An order may have thousands of these, and the store has the whole exception.
+    return run.last_attempt(cause), ErrorReport(report.type, shorten(report.message, _MESSAGE_CHARS))
 
 
 def _plain_orders(
@@ -165,11 +184,6 @@ def _last_reads(
     return found
 
 
-def missing_of(run: RunState, task: int, base: int) -> tuple[tuple[int, int], ...]:
-    """Return the states of the dependencies without a value, for a task that runs regardless."""
-    return tuple((need - base, run.state[need]) for need in run.dependencies[task] if run.value[need] < 0)
-
-
 def order_again(plane: Plane, run_id: RunId, task: int) -> Order:
     """Return an order to call a task again outside its run, whatever its state. Its inputs must exist."""
     run = plane.runs.get(run_id)
@@ -183,7 +197,11 @@ def order_outside(run: RunState, task: int) -> Order:
     name = run.ids[task]
     if task in run.borrowed:
         raise Refused(f"{name!r} is a placeholder for a task of another run; run it there")
-    waits = [run.ids[each] for each in run.dependencies[task] if run.value[each] < 0]
+    waits = [
+        run.ids[each]
+        for each in run.dependencies[task]
+        if run.value[each] < 0 and not run.takes_error(task, each)
+    ]
     if waits and run.option(task).when == "all_success":
         raise Refused(f"{name!r} cannot be called: its dependency {waits[0]!r} has no value")
     return _order(-1, run, task, 0, {})

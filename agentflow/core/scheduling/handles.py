@@ -42,7 +42,7 @@ from agentflow.core.scheduling.argument_search import (
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.core.scheduling.suggestions import OF_HANDLE
 from agentflow.core.scheduling.tasks import TaskNode
-from agentflow.core.task_ids import counted_id, part_id
+from agentflow.core.task_ids import ParsedId, counted_id, part_id
 from agentflow.core.values.plain_data import CONTAINERS, PlainScan
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
@@ -63,6 +63,7 @@ class WorkflowLike(Protocol):
     sources: dict[TaskId, RunOutput]
     _barriers: frozenset[TaskId]
     _batch_sizes: Mapping[TaskId, int]
+    _returning_exceptions: frozenset[TaskId]
 
     @property
     def calls(self) -> dict[TaskId, Call]:
@@ -382,6 +383,23 @@ def item_ids(handle: MapHandle) -> tuple[TaskId, ...]:
     return tuple([item.id for item in items])
 
 
+def return_exceptions_of(handle: MapHandle) -> None:
+    """Record that a map has `return_exceptions=True`."""
+    handle.flow._returning_exceptions |= {handle.id, *item_ids(handle)}
+
+
+def returns_exception(flow: WorkflowLike, task: TaskId) -> bool:
+    """Return whether a reader gets the exception of a task in place of its result, or for a map those of its items."""
+    if flow.returns_exceptions or task in flow._returning_exceptions:
+        return True
+    parsed = ParsedId(task)
+    return (
+        parsed.stem in flow._returning_exceptions
+        and parsed.stem in flow.expansions
+        and parsed.is_item_of(parsed.stem)
+    )
+
+
 class RunOutput:
     """A reference to the result of a task in one run, for use as an argument in another run.
 
@@ -537,14 +555,15 @@ def replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> Any
 
 
 def _replace_outputs(value: Any, handle_of: Callable[[RunOutput], Handle]) -> Any:
-    run, task = (value.holds, value.task) if isinstance(value, RunOutput) else (value, None)
-    if isinstance(run, HasOutput) and run.flow.returns_exceptions:
-        # The masters would fail a reader of a failed task, so the program reads the outcome and passes it on.
-        return run.result(task)
+    # The masters would fail a reader of a failed task, so the program reads a returned exception and passes it on.
     if isinstance(value, HasOutput):
+        if value.flow.returns_exceptions:
+            return value.result()
         value = value.output()
     kind = type(value)
     if isinstance(value, RunOutput):
+        if isinstance(run := value.holds, HasOutput) and returns_exception(run.flow, value.task):
+            return run.result(value.task)
         return handle_of(value)
     if kind in (list, tuple, set, frozenset):
         return kind([_replace_outputs(part, handle_of) for part in value])

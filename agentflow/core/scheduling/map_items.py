@@ -114,9 +114,11 @@ def warn_if_meant_to_zip(fn: Callable[..., Any], items: Any, args: tuple[Any, ..
             and _extent(each) not in (None, 0, 1)
             and _extent(each) == _extent(items)
         ):
+            has_length = isinstance(_extent(items), int)
+            pairs = "zip(xs, ys)" if has_length else "flow.add(lambda a, b: list(zip(a, b)), xs, ys)"
             warn_of_results(
                 f"flow.map(f, xs, ys) gives all of ys to every call of {name_of(fn)}; unlike cluster.map, it does not zip. "
-                "For one of each, write flow.map(lambda pair: f(*pair), zip(xs, ys)). To give every call all of it, "
+                f"For one of each, write flow.map(lambda pair: f(*pair), {pairs}). To give every call all of it, "
                 "pass it by keyword"
             )
             return

@@ -155,7 +155,8 @@ class TriggerRule(StrEnum):
     """The condition under which a task runs, given the outcomes of its dependencies.
 
     A task is skipped once its rule can no longer be met. A dependency that was skipped because of an
-    upstream failure counts as failed. One that was skipped for any other reason counts as skipped.
+    upstream failure counts as failed. One that was skipped for any other reason counts as skipped. Each item of a
+    map counts as a dependency.
     """
 
     ALL_SUCCESS = "all_success"

@@ -47,8 +47,10 @@ from agentflow.core.scheduling.handles import (
     find_handles,
     item_ids,
     replace_outputs,
+    return_exceptions_of,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
+from agentflow.core.scheduling.returned_exceptions import pop_return_exceptions
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
 from agentflow.core.scheduling.task_options import (
@@ -191,6 +193,9 @@ class Workflow(Viewable, SuggestsNames):
 
     _batch_sizes: Mapping[TaskId, int] = MappingProxyType({})
     """The `batch_size=` of each map that has one."""
+
+    _returning_exceptions: frozenset[TaskId] = frozenset()
+    """The maps with `return_exceptions=True`, and their items as far as those are known."""
 
     _target: TaskId | None = None
     _whole: Workflow | None = None
@@ -376,12 +381,15 @@ class Workflow(Viewable, SuggestsNames):
     ) -> MapHandle:
         """Implement `map`."""
         batch_size = batch_sizes.batch_size_of(fn, words)
+        returns_exceptions = pop_return_exceptions(fn, words)
         options = options_of_map(words, fn)
         if batch_size is not None and options.given.get("task_seed") is not None:
             raise batch_sizes.seed_refusal()
         handle = self._add_map(fn, items, args, options)
         if batch_size is not None:
             self._batch_sizes = {**self._batch_sizes, handle.id: batch_size}
+        if returns_exceptions:
+            return_exceptions_of(handle)
         return handle
 
     def _add_map(
@@ -440,6 +448,7 @@ class Workflow(Viewable, SuggestsNames):
         task_seed: Any = None,
         executor: Any = None,
         batch_size: Any = None,
+        return_exceptions: Any = False,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle[Result_co]:
@@ -460,6 +469,10 @@ class Workflow(Viewable, SuggestsNames):
             cache, whereas `timeout`, `max_running`, `rate_limit`, `resources` and `locks` apply to calls. A call that has
             used up its retries is halved until the failing items stand alone. A function that can take the keyword
             receives it instead, unless the value is wrapped: `batch_size=af.Option(32)`.
+        return_exceptions : bool
+            Put the exception of a failed item in the place of its result, both for `run.result` and for the tasks that take
+            the map. Their trigger rules count the item as completed. As with `batch_size`, a function that can take the
+            keyword receives it instead.
         *args, **keyword_args, id, name, priority, ...
             As in `add`, the same for every item.
 

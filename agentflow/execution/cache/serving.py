@@ -555,6 +555,8 @@ class Serving:
         if self._kinds[at] is _CALL:
             return None, 0
         order = self._orders[at]
+        if order.missing_item >= 0:
+            return b"", 0
         receipt, position = self._receipt_of(order.inputs[0][1]), item_position(order.id)
         if order.kind is TaskKind.STREAMED_ITEM:
             return receipt.digest, position

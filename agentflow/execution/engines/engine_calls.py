@@ -23,7 +23,7 @@ from agentflow.errors import AgentflowError, ObjectLost, Unpicklable
 from agentflow.execution.engines.engine_job import LARGE_BYTES, read_input, read_item
 from agentflow.execution.engines.pickle_pieces import Piece, Pieces, Places, parcel_of
 from agentflow.execution.processes.run_code import CodeRecorder
-from agentflow.execution.processes.sent_calls import pack_calls, taken_by
+from agentflow.execution.processes.sent_calls import errors_for, pack_calls, taken_by
 from agentflow.execution.submission.compile import CallTable
 from agentflow.execution.submission.future_arguments import FutureArgument, pickled_by_name
 from agentflow.execution.submission.stored_flow import SentHandles
@@ -238,6 +238,10 @@ class Packer:
                     self.values[attempt] = self._result(attempt)
             except ObjectLost:
                 raise inputs_lost(self._objects, order, task, made_here) from None
+        for attempt, raised in errors_for(self._objects, [order]) if order.errors else ():
+            if attempt not in self.values:
+                parcel = self.values[attempt] = parcel_of(raised, "an input")
+                self.load.size_bytes += parcel.size
 
     def _add_call(self, at: int) -> None:
         given = self._table.calls[at]

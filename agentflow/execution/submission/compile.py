@@ -449,6 +449,8 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     )
     if batch_sizes_in(flow):
         graph = _with_joints(graph, _joint_maps(flow, position), calls)
+    if returning := {position[task] for task in flow._returning_exceptions if task in position}:
+        graph = _with_returned_errors(graph, returning)
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
@@ -499,6 +501,17 @@ def _with_joints(graph: Grown, maps: Mapping[Joint, Sequence[int]], calls: Seque
     position_of = {key: at for at, key in enumerate(distinct)}
     option_of = tuple([position_of[id(each)] for each in options]) if len(distinct) > 1 else ()
     return replace(graph, options=tuple(distinct.values()), option_of=option_of)
+
+
+def _with_returned_errors(graph: Grown, tasks: set[int]) -> Grown:
+    """Set `returns_error` for some tasks. The items of a dynamic map get their options from its expander."""
+    tasks = tasks | {expander for expander, gather in graph.expands if gather in tasks}
+    pairs = [(number, at in tasks) for at, number in enumerate(graph.option_of or (0,) * len(graph.ids))]
+    distinct = {pair: at for at, pair in enumerate(dict.fromkeys(pairs))}
+    options = tuple(replace(graph.options[number], returns_error=returns) for number, returns in distinct)
+    return replace(
+        graph, options=options, option_of=tuple(map(distinct.__getitem__, pairs)) if len(options) > 1 else ()
+    )
 
 
 def _has_only_earlier_dependencies(graph: Grown) -> bool:
@@ -560,7 +573,7 @@ def _streams(flow: Workflow) -> Iterator[tuple[TaskId, TaskId]]:
         if isinstance(source, MapHandle) and not waits_for_whole_source(flow, task):
             call = flow.calls[task]
             is_taken_whole = source.id in ids_of(find_handles((call.args[1:], call.kwargs)))
-            if not is_taken_whole and flow.tasks[task].when == _DEFAULTS.when:
+            if not is_taken_whole:
                 yield source.id, task
 
 

@@ -26,6 +26,7 @@ from agentflow.core.nodes.messages import Order
 from agentflow.core.nodes.order_range import calls_of
 from agentflow.core.scheduling import Call, MapHandle, TaskHandle, substitute
 from agentflow.core.scheduling.call_columns import CallColumns
+from agentflow.core.task_ids import item_id
 from agentflow.errors import ObjectLost
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.execution.submission.compile import CallTable
@@ -36,6 +37,7 @@ from agentflow.execution.telemetry.losses import SLOW_COPY_SECS, Losses
 from agentflow.execution.worker.attempt import BatchContext, Bind, LostTime
 from agentflow.execution.worker.cached_results import Loader, is_cached, is_evicted
 from agentflow.execution.worker.shared_inputs import shares_in_input
+from agentflow.execution.worker.stand_ins import MakeMissing, StandIns
 from agentflow.executors.base import THREAD_TIME
 from agentflow.ids import AttemptId, TaskId
 from agentflow.objects.base import Key, ObjectStore, Reference
@@ -53,9 +55,6 @@ Refer: TypeAlias = Callable[[AttemptId], Reference | None]
 
 HeldInputs: TypeAlias = dict[AttemptId, StoredValue]
 """Inputs that a task receives directly from its batch, keyed by the attempts that produced them."""
-
-MakeMissing: TypeAlias = Callable[[Order, TaskId, int], object]
-"""Returns the `Missing` that an order gets for the dependency with this id and position, which has no result."""
 
 
 class InputsLost(Exception):
@@ -88,7 +87,18 @@ class ArgumentBinder:
     def __init__(self, objects: ObjectStore, loader: Loader, make_missing: MakeMissing) -> None:
         self.objects = objects
         self.loader = loader
-        self.make_missing = make_missing
+        self._make_missing = make_missing
+
+    def read(self, table: CallTable, key: Key) -> StoredValue:
+        """Return an object of the store, with the classes that the calls of a table have."""
+        if not table.classes:
+            return self.objects.kept(key)
+        with reading_inputs(table.classes):
+            return self.objects.kept(key)
+
+    def stand_ins(self, order: Order, table: CallTable) -> StandIns:
+        """Return what an order gets for its dependencies without a result."""
+        return StandIns(order, functools.partial(self.read, table), self._make_missing)
 
     def for_batch(self, orders: Sequence[Order], table: CallTable, context: BatchContext) -> Bind:
         """Return the function that binds each call of a batch, just before it is made."""
@@ -180,7 +190,7 @@ class ArgumentBinder:
         if order.kind is CALL:
             args = tuple(map(inputs.fill, call.args))
         else:
-            args = (inputs.item_of(order), *map(inputs.fill, call.args[1:]))
+            args = (inputs.item_of(order, call), *map(inputs.fill, call.args[1:]))
         kwargs = {name: inputs.fill(value) for name, value in call.kwargs.items()} if call.kwargs else {}
         is_all_immutable = copy_hints is None and not loan.known
         if not copies or is_all_immutable:
@@ -212,7 +222,7 @@ class ArgumentBinder:
         items = []
         for row, call in zip(rows, calls, strict=True):
             if row.kind is not CALL:
-                items.append(inputs.item_of(row))
+                items.append(inputs.item_of(row, call))
             else:
                 items.append(inputs.fill(call.args[0]) if call.has_handles else call.args[0])
         # All rows have the same function and further arguments.
@@ -266,6 +276,7 @@ class _Inputs:
     """The attempt that has produced each input, by the position of its task."""
     _found: dict[AttemptId, Any] = field(default_factory=dict)
     """The inputs that have been read, by those attempts."""
+    _stand_ins: StandIns | None = None
 
     def __post_init__(self) -> None:
         self._made_by = dict(self.order.inputs)
@@ -278,8 +289,10 @@ class _Inputs:
             return argument  # plain data holds no handles, and may be long
         return substitute(argument, self.lookup)
 
-    def item_of(self, order: Order) -> Any:
+    def item_of(self, order: Order, call: Call) -> Any:
         """Return the first argument of a dynamic map's task, from its first input: one item of that, or all of it."""
+        if order.missing_item >= 0:
+            return self._outcome(item_id(call.args[0].id, order.item), order.missing_item)
         position, attempt = order.inputs[0]
         return self.read(position, attempt, order.item if order.kind is ITEM else None)
 
@@ -287,11 +300,17 @@ class _Inputs:
         """Return the value that replaces a handle."""
         if type(handle) is MapHandle and handle.static:
             return [self.lookup(item) for item in handle]
-        position = self.table.position[handle.id]
-        attempt = self._made_by.get(position)
-        if attempt is None:
-            return self.binder.make_missing(self.order, handle.id, position)
-        return self.read(position, attempt)
+        return self._outcome(handle.id, self.table.position[handle.id])
+
+    def _outcome(self, name: TaskId, position: int) -> Any:
+        """Return the result of a dependency, or what stands in for it."""
+        if (attempt := self._made_by.get(position)) is not None:
+            return self.read(position, attempt)
+        if self._stand_ins is None:
+            self._stand_ins = self.binder.stand_ins(self.order, self.table)
+        if items := self._stand_ins.items_of(name, position):
+            return [self._outcome(*item) for item in items]
+        return self._stand_ins.of(name, position)
 
     def read(self, task: int, attempt: AttemptId, item: int | None = None) -> Any:
         """Return an attempt's result or one of its items, or a reference to that."""
@@ -318,7 +337,7 @@ class _Inputs:
         if kept is None:
             key = ("value", attempt)
             try:
-                kept = self._read(key)
+                kept = self.binder.read(self.table, key)
                 if is_cached(kept.value):
                     kept = self.binder.loader.load(kept.value, attempt)
             except ObjectLost:
@@ -328,12 +347,6 @@ class _Inputs:
         value = self.loan.borrow(kept)
         self._found[attempt] = value
         return value
-
-    def _read(self, key: Key) -> StoredValue:
-        if not self.table.classes:
-            return self.binder.objects.kept(key)
-        with reading_inputs(self.table.classes):
-            return self.binder.objects.kept(key)
 
 
 def _column_binder(calls: CallColumns) -> Bind:

@@ -10,7 +10,8 @@ Their results are `Part`s: stored values, which are stored again without a copy,
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import functools
+from collections.abc import Callable, Iterator
 from operator import itemgetter
 from typing import Any
 
@@ -55,7 +56,8 @@ def _expand(binder: ArgumentBinder, order: Order, table: CallTable) -> Part:
     position = table.position[name]
     attempt = dict(order.inputs).get(position)
     if attempt is None:
-        source = StoredValue(binder.make_missing(order, name, position))
+        source = _Outcomes(binder, order, table, _value).of(name, position)
+        assert isinstance(source, StoredValue), "`_value` has fetched every part"
     else:
         part = _part(binder, order, position, attempt)
         if isinstance(part, StoredValue):
@@ -78,11 +80,10 @@ def _gather(binder: ArgumentBinder, order: Order) -> Part:
 
 def _join(binder: ArgumentBinder, order: Order, table: CallTable) -> Part:
     """Return the result of a workflow that a task returned: that of its only final task, or a dict by name."""
-    made_by = dict(order.inputs)
+    outcomes = _Outcomes(binder, order, table, _part)
 
     def value_of(name: TaskId) -> Part:
-        position = table.position[name]
-        return _part(binder, order, position, made_by[position])
+        return outcomes.of(name, table.position[name])
 
     # A final map has a list of tasks.
     ends = [
@@ -95,6 +96,28 @@ def _join(binder: ArgumentBinder, order: Order, table: CallTable) -> Part:
         return combine([end], itemgetter(0)) if isinstance(end, StoredValue) else end
     names = list(table.ends)
     return joined(ends, lambda values: dict(zip(names, values, strict=True)) or None)
+
+
+class _Outcomes:
+    """Reads the results of an order's dependencies with `read`, or else their stand-ins. The order's thread owns it."""
+
+    def __init__(
+        self,
+        binder: ArgumentBinder,
+        order: Order,
+        table: CallTable,
+        read: Callable[[ArgumentBinder, Order, int, AttemptId], Part],
+    ) -> None:
+        self._made_by = dict(order.inputs)
+        self._read = functools.partial(read, binder, order)
+        self._stand_ins = binder.stand_ins(order, table)
+
+    def of(self, name: TaskId, position: int) -> Part:
+        if position in self._made_by:
+            return self._read(position, self._made_by[position])
+        if items := self._stand_ins.items_of(name, position):
+            return joined([self.of(*item) for item in items], list)
+        return StoredValue(self._stand_ins.of(name, position))
 
 
 def _part(binder: ArgumentBinder, order: Order, task: int, attempt: AttemptId) -> Part:

@@ -26,8 +26,8 @@ from agentflow.errors.url_secrets import hide_secrets
 from agentflow.ids import NodeId, in_order
 from agentflow.remote.homes import node_lock
 
-FORMAT: Final = 10
-"""The format of `cluster.json` and of the folder. Formats 1 to 9 have older disks, and 1 to 6 no dedicated workers."""
+FORMAT: Final = 11
+"""The format of `cluster.json` and of the folder. Formats 1 to 10 have older disks, and 1 to 6 no dedicated workers."""
 
 
 CLIENT_FILE: Final = f"user.{HEX_DIGIT * 8}"

@@ -1,4 +1,4 @@
-"""Logs of disk formats 1 and 3 to 9, and images of formats 2 and 4 to 10, replay to the attempts that the release which wrote them made.
+"""Logs of disk formats 1 and 3 to 10, and images of formats 2 and 4 to 11, replay to the attempts that the release which wrote them made.
 
 The first file holds what one master applied while three workers, which took tasks ahead, ran a graph with `keep=False`, late maps, a
 returned workflow and a map of high priority; then one worker was killed. The second has batches, retries, resources,
@@ -9,7 +9,8 @@ a map without a group first, and a drained worker takes tasks again after a rest
 tasks of a batch that was cut short share a batch with the rest of their map. In the seventh, tasks reserve locks for
 minutes unless a holder is known to wait, others take their rate limit, and a run has 45 different amounts of a resource.
 In the eighth, holders of two minutes pass a task with two locks at every lapse, an item of a map kills four workers, and
-the tasks of a short batch that was lost run one by one.
+the tasks of a short batch that was lost run one by one. In the ninth, tasks with trigger rules read dynamic maps that have
+a failed or skipped item, before and after a retry.
 """
 
 import json
@@ -23,7 +24,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
 
 
-@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7, 8, 9])
+@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7, 8, 9, 10])
 @pytest.mark.parametrize("start", ["log", "image"])
 def test_what_was_stored_replays_to_the_same_attempts(start, disk_format):
     stored = json.loads(

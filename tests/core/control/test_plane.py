@@ -632,9 +632,9 @@ def test_any_graph_with_any_failures_settles_every_task_as_its_rules_say(bench_t
 
 
 def test_an_image_of_another_format_is_refused_by_its_number():
-    image = msgspec.msgpack.decode(save(Plane())) | {"version": 12, "runs": "of another shape"}
+    image = msgspec.msgpack.decode(save(Plane())) | {"version": 13, "runs": "of another shape"}
     data = msgspec.msgpack.encode(image)
-    with pytest.raises(InvalidConfig, match="stored in format 12, this agentflow reads format"):
+    with pytest.raises(InvalidConfig, match="stored in format 13, this agentflow reads format"):
         load(data)
 
 

@@ -28,7 +28,9 @@ from agentflow.core.scheduling.handles import (
     call_of,
     find_handles,
     item_ids,
+    return_exceptions_of,
 )
+from agentflow.core.scheduling.returned_exceptions import RETURN_EXCEPTIONS
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import TaskNode
 from agentflow.errors import DuplicateTask, InvalidConfig, MissingDependency
@@ -75,11 +77,13 @@ def packed_arguments(call: Call) -> dict[str, Any]:
 
 def map_entry(handle: MapHandle, flow: WorkflowLike) -> dict[str, Any]:
     """Return a map as data."""
-    size = {BATCH_SIZE: flow._batch_sizes[handle.id]} if handle.id in flow._batch_sizes else {}
+    options = {BATCH_SIZE: flow._batch_sizes[handle.id]} if handle.id in flow._batch_sizes else {}
+    if handle.id in flow._returning_exceptions:
+        options[RETURN_EXCEPTIONS] = True
     if not handle.static:
         waits = {"waits": True} if handle.id in flow._barriers else {}
-        return {"id": handle.id, "over": pack(handle.source), **waits, **size}
-    written: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle], **size}
+        return {"id": handle.id, "over": pack(handle.source), **waits, **options}
+    written: dict[str, Any] = {"id": handle.id, "items": [each.id for each in handle], **options}
     # An empty map adds no dependency to the tasks that take it.
     if not handle.items and flow.is_used(handle):
         written["used"] = True
@@ -147,6 +151,8 @@ def fill(flow: WorkflowLike, entries: Iterable[TaskEntry], maps: Iterable[Any], 
             calls.append((entry.node.id, entry.call))
     for written in maps:
         _restore_map(flow, written, known)
+        if written.get(RETURN_EXCEPTIONS):
+            return_exceptions_of(flow.maps[written["id"]])
     for task, written in calls:
         try:
             call = flow.calls[task] = _call(written, flow, known)
@@ -251,7 +257,12 @@ def _restore_map(flow: WorkflowLike, entry: Mapping[str, Any], functions: Functi
             f"a map must be a dict with an 'id', and 'items' or 'over', not {brief(entry)}", field="maps"
         )
     stem = entry["id"]
-    check_fields(f"map {stem!r}", entry, ("id", "items", "over", "used", "waits", BATCH_SIZE), field="maps")
+    check_fields(
+        f"map {stem!r}",
+        entry,
+        ("id", "items", "over", "used", "waits", BATCH_SIZE, RETURN_EXCEPTIONS),
+        field="maps",
+    )
     if stem in flow.maps:
         raise DuplicateTask(f"there are two maps {stem!r}", task=stem)
     if entry.get(BATCH_SIZE) is not None:
