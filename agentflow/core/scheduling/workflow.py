@@ -47,8 +47,10 @@ from agentflow.core.scheduling.handles import (
     find_handles,
     item_ids,
     replace_outputs,
+    return_exceptions_of,
 )
 from agentflow.core.scheduling.map_items import items_of, warn_if_meant_to_zip
+from agentflow.core.scheduling.returned_exceptions import pop_return_exceptions
 from agentflow.core.scheduling.signatures import FunctionInfo, inspect_function, name_of
 from agentflow.core.scheduling.suggestions import OF_WORKFLOW
 from agentflow.core.scheduling.task_options import (
@@ -191,6 +193,14 @@ class Workflow(Viewable, SuggestsNames):
 
     _batch_sizes: Mapping[TaskId, int] = MappingProxyType({})
     """The `batch_size=` of each map that has one."""
+
+    _returning_exceptions: frozenset[TaskId] = frozenset()
+    """The maps with `return_exceptions=True`, and their items as far as those are known."""
+
+    _target: TaskId | None = None
+    _whole: Workflow | None = None
+    _cut_maps: Mapping[TaskId, tuple[TaskId, ...]] = MappingProxyType({})
+    """For a subgraph: its final task, the workflow that it was cut from, and all items of the maps that it has only in part."""
 
     _unlisted: tuple[tuple[TaskId, ...], CallColumns] | None = None
     """The ids and calls of a map that was the workflow's first addition. They apply until `calls` is read."""
@@ -371,12 +381,15 @@ class Workflow(Viewable, SuggestsNames):
     ) -> MapHandle:
         """Implement `map`."""
         batch_size = batch_sizes.batch_size_of(fn, words)
+        returns_exceptions = pop_return_exceptions(fn, words)
         options = options_of_map(words, fn)
         if batch_size is not None and options.given.get("task_seed") is not None:
             raise batch_sizes.seed_refusal()
         handle = self._add_map(fn, items, args, options)
         if batch_size is not None:
             self._batch_sizes = {**self._batch_sizes, handle.id: batch_size}
+        if returns_exceptions:
+            return_exceptions_of(handle)
         return handle
 
     def _add_map(
@@ -435,6 +448,7 @@ class Workflow(Viewable, SuggestsNames):
         task_seed: Any = None,
         executor: Any = None,
         batch_size: Any = None,
+        return_exceptions: Any = False,
         kwargs: Mapping[str, Any] | None = None,
         **keyword_args: Any,
     ) -> MapHandle[Result_co]:
@@ -455,6 +469,10 @@ class Workflow(Viewable, SuggestsNames):
             cache, whereas `timeout`, `max_running`, `rate_limit`, `resources` and `locks` apply to calls. A call that has
             used up its retries is halved until the failing items stand alone. A function that can take the keyword
             receives it instead, unless the value is wrapped: `batch_size=af.Option(32)`.
+        return_exceptions : bool
+            Put the exception of a failed item in the place of its result, both for `run.result` and for the tasks that take
+            the map. Their trigger rules count the item as completed. As with `batch_size`, a function that can take the
+            keyword receives it instead.
         *args, **keyword_args, id, name, priority, ...
             As in `add`, the same for every item.
 
@@ -570,6 +588,8 @@ class Workflow(Viewable, SuggestsNames):
         >>> flow.ends()
         [<MapHandle 'abs' of 'open': 2 tasks>]
         """
+        if (target := self._target) is not None:
+            return [target if target in self._nodes else self.maps[target]]
         needed = set(chain.from_iterable(filter(None, self._dependencies())))
         needed.update(self.sources)  # another run's result is an input, even of a map without items
         if len(self.maps) == 1 and not needed:
@@ -588,7 +608,7 @@ class Workflow(Viewable, SuggestsNames):
         return list(found.values())
 
     def __getitem__(self, task: TaskId) -> Handle:
-        """Return the handle of a task or a map.
+        """Return the handle of a task or a map. Submitting it runs only that and its dependencies.
 
         Examples
         --------
@@ -1206,9 +1226,8 @@ def outline(flow: Workflow) -> Workflow:
     """Return a copy of a workflow's tasks, dependencies and settings, without functions and arguments."""
     made, search = Workflow.__new__(Workflow), ArgumentSearch(HANDLE_TYPES)
     made.__dict__ = dict(vars(flow), calls={}, _functions={}, _search=search)
-    made.__dict__.pop("rows", None)
-    made.__dict__.pop("row_layout", None)
-    made.__dict__.pop("_unlisted", None)
+    for name in ("rows", "row_layout", "_unlisted", "_whole"):
+        made.__dict__.pop(name, None)
     made.tasks = Tasks(made._nodes, search, made._draw_anew)
 
     def own(handle: Any) -> Any:
