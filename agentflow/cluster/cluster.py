@@ -52,8 +52,7 @@ from agentflow.cluster.suggestions import ARGUMENTS_OF_SHUTDOWN
 from agentflow.core.raft import RaftConfig
 from agentflow.core.scheduling import HealthCheckConfig, Workflow
 from agentflow.core.scheduling.handles import Handle
-from agentflow.core.scheduling.subgraphs import resolve_handle, whole_of
-from agentflow.core.task_ids import ParsedId
+from agentflow.core.scheduling.subgraphs import resolve_handle
 from agentflow.errors import InvalidConfig, Refused
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.execution.global_state.calls import note_handle_use
@@ -380,12 +379,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
                 "this cluster has no cache, so every task would run; af.Cluster(cache='folder') has one",
                 field="cache",
             )
-        whole = whole_of(flow)  # the keys of a subgraph are those of its workflow
-        frame = outdated_frame(self.cache, whole, self._runs.settings_for_tasks())
-        if whole is flow:
-            return frame
-        is_needed = [task in flow or ParsedId(task).stem in flow.expansions for task in frame["task"]]
-        return frame.loc[is_needed].reset_index(drop=True)
+        return outdated_frame(self.cache, flow, self._runs.settings_for_tasks())
 
     # --- More ways to submit work ---------------------------------------------------------------------------
 

@@ -12,14 +12,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from agentflow.cluster.cache import Cache
+from agentflow.cluster.cache import Cache, key_maker_of
 from agentflow.cluster.submitting.reuse import EarlierRun, Reusable, reusable
 from agentflow.cluster.submitting.start_over import report_start_over
 from agentflow.core.control.commands import FIRST_CACHED, SubmitRun
 from agentflow.core.scheduling import Workflow
-from agentflow.core.scheduling.subgraphs import whole_of
 from agentflow.core.task_ids import expander_id
-from agentflow.execution.cache.keys import KeyMaker, RunKeys
+from agentflow.execution.cache.keys import RunKeys
 from agentflow.execution.cache.observing.observation import PATCHES
 from agentflow.execution.cache.plan import TASK_SECS, Plan, plan_flow
 from agentflow.execution.cache.reused_items import ReusedItems
@@ -40,7 +39,7 @@ class Caching:
 
     def __init__(self, cluster: Source, cache: Cache | None) -> None:
         self._cluster = cluster
-        self._key_maker = None if cache is None else _SubgraphKeyMaker(*cache._settings)
+        self._key_maker = None if cache is None else key_maker_of(cache)
 
     def hold_hooks(self) -> None:
         """Keep the hooks until `close`, so that a reference to a reader that the program takes meanwhile has its hook."""
@@ -97,24 +96,6 @@ class Caching:
             keys=None if plan is None else plan.keys,
             hints=hints if is_observed else None,
         )
-
-
-class _SubgraphKeyMaker(KeyMaker):
-    """Gives the tasks of a subgraph the keys that they have in their workflow, where equal calls are numbered."""
-
-    def of_flow(
-        self,
-        flow: Workflow,
-        settings: CallerSettings,
-        repeats: Repeats | None = None,
-        *,
-        is_used: bool = True,
-    ) -> RunKeys:
-        whole = whole_of(flow)
-        keys = super().of_flow(whole, settings, repeats, is_used=is_used)
-        if whole is not flow:
-            keys.calls = {task: call for task, call in keys.calls.items() if task in flow}
-        return keys
 
 
 class Existing(NamedTuple):

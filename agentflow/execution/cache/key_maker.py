@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import zlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -14,6 +14,7 @@ from agentflow.core.scheduling import Call, TaskHandle, Workflow
 from agentflow.core.scheduling.batch_sizes import tasks_with_batch_size
 from agentflow.core.scheduling.call_columns import CallColumns
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.subgraphs import whole_of
 from agentflow.core.scheduling.workflow import calls_in
 from agentflow.execution.cache.folder import CacheFolder, folder_at
 from agentflow.execution.cache.former_keys import FormerKeys
@@ -80,16 +81,18 @@ class KeyMaker:
         """
         self.folder.refresh()
         call_keys = CallKeys(self.folder, settings)
-        opted_out = {node.id for _, node in flow.parts()[2] if not node.cache}
+        opted_out = {node.id for _, node in whole_of(flow).parts()[2] if not node.cache}
         uncached: dict[TaskId, CallKey] = {}
         tasks = []
-        for task in _tasks_in(flow):
+        for task in _tasks_to_number(flow):
             if task.task in opted_out:
                 uncached[task.task] = call_keys.uncached(task.call, OPTED_OUT)
             else:
                 tasks.append(task)
         keys = self.of_tasks(call_keys, tasks, flow.name, repeats, is_used=is_used)
         keys.calls.update(uncached)
+        if whole_of(flow) is not flow:
+            keys.calls = {task: key for task, key in keys.calls.items() if task in flow}
         return keys
 
     def of_tasks(
@@ -133,6 +136,15 @@ def revised_keys(keys: RunKeys, flow: Workflow | None, settings: CallerSettings)
         return msgspec.structs.replace(keys, calls=dict.fromkeys(keys.calls, unknown))
     new = maker_of(keys).of_flow(flow, settings)
     return msgspec.structs.replace(keys, calls=new.calls, classes=keys.classes | new.classes)
+
+
+def _tasks_to_number(flow: Workflow) -> Iterable[TaskCall]:
+    """Return the tasks of a workflow. Those of a subgraph are numbered among all of its whole that may be equal to them."""
+    if (whole := whole_of(flow)) is flow:
+        return _tasks_in(flow)
+    tasks = list(_tasks_in(whole))
+    functions = {name_of(task.call.fn) for task in tasks if task.task in flow}
+    return [task for task in tasks if name_of(task.call.fn) in functions]
 
 
 def _tasks_in(flow: Workflow) -> Iterator[TaskCall]:
