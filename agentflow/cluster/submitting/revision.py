@@ -17,6 +17,7 @@ from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.cluster.submitting.stale_tasks import callables_in, find_edits, read_attempts
 from agentflow.core.control.commands import RetryRun
 from agentflow.core.scheduling import Call, Workflow
+from agentflow.core.scheduling.subgraphs import target_of
 from agentflow.core.scheduling.workflow import calls_in, with_stored_calls
 from agentflow.execution.reach.definitions import definitions_in, edited_names, latest, layers_of, superseded
 from agentflow.execution.reach.search import functions_in
@@ -102,7 +103,8 @@ def _revised_tables(
     if isinstance(old.about, bytes) and run.marks is not None:
         table.about = unpack_flow(old.about, old.call_of, None)[0], run.marks
     # An attempt that is still running the old code would store its result under a new key.
-    table.cache = _revised_keys(old, flow if run.done else None)
+    # The keys of a subgraph depend on the calls that it has left out, which are not redefined here.
+    table.cache = _revised_keys(old, flow if run.done and not target_of(flow) else None)
     tables: dict[Key, CallTable] = {payload: table}
 
     namespaces = {fn.__module__: fn.__globals__ for fn in functions_in(code)}

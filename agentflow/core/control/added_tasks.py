@@ -18,6 +18,7 @@ import msgspec
 from agentflow.core.control.commands import Grown, TaskKind
 from agentflow.core.control.graph import ranks
 from agentflow.core.control.limits.programs import of_program
+from agentflow.core.control.partial_maps import without_items
 from agentflow.core.control.retention import drop_needs, keep_value, note_need
 from agentflow.core.control.runs import (
     SETTLED,
@@ -90,8 +91,11 @@ def add_items(run: RunState, expander: int, items: int) -> str:
             f"now; submit the workflow again to have a task for each"
         )
     # The items also receive the expander's own inputs.
-    needs = [(expander, *run.dependencies[expander])] * items
-    waiting = [1 + _count_unsettled(run, expander)] * items
+    inputs = run.dependencies[expander]
+    if run.option(expander).only_awaits_maps:  # only its trigger rule has needed their items
+        inputs = without_items(run, inputs)
+    needs = [(expander, *inputs)] * items
+    waiting = [1 + sum(run.state[each] not in SETTLED for each in inputs)] * items
     _append_items(run, expander, TaskKind.ITEM, needs, waiting, [run.ordinal(expander)] * items)
     return ""
 
@@ -144,6 +148,8 @@ def stream_items(run: RunState, gather: int, *, has_failure: bool = False) -> li
     Size must not decide which items run, so it is also used just before the failure of an item reaches its dependents.
     A map with a trigger rule is expanded only then, and the rule applies to each item.
     """
+    if not run.streams.get(gather):  # this is asked for each failed item
+        return []
     sources = run.dependencies[gather][1:]
     added: list[int] = []
     for expander in tuple(run.streams.get(gather, ())):
@@ -326,9 +332,10 @@ def grafted_tasks(run: RunState, made: Graft) -> list[int]:
 
 
 def _digest_of(grown: Grown) -> bytes:
-    # Snapshots before format 12 have digests of options without their last field, `returns_error`.
+    # Snapshots before format 12 have digests of options without their last two fields.
     options: Any = [
-        each if each.returns_error else msgspec.structs.astuple(each)[:-1] for each in grown.options
+        each if each.returns_error or each.only_awaits_maps else msgspec.structs.astuple(each)[:-2]
+        for each in grown.options
     ]
     encoded = msgspec.msgpack.encode(msgspec.structs.replace(grown, options=options))
     return hashlib.blake2b(encoded, digest_size=16).digest()

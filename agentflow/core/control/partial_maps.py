@@ -13,6 +13,7 @@ from collections.abc import Sequence
 
 import msgspec
 
+from agentflow.core.control.commands import TaskKind
 from agentflow.core.control.runs import GATHERS, SETTLED, RunState, StateCode, owned
 
 
@@ -28,6 +29,8 @@ def reads_items(run: RunState, task: int, gather: int) -> bool:
     """Return whether a task takes the items of one of its dependencies in place of their list."""
     if not is_partial_map(run, gather):
         return False
+    if run.kind(task) is TaskKind.ITEM and run.option(task).only_awaits_maps:
+        return False  # its expander has counted them, and each item would cost as much as the whole other map
     rule = run.option(task).when
     if task in run.grafts and gather in run.grafts[task].ends:
         rule = "all_success"  # its own rule was for the call that returned the workflow
@@ -68,8 +71,13 @@ def update_item_dependencies(run: RunState, task: int) -> None:
     dependencies[task] = own + ends
 
 
+def without_items(run: RunState, needs: tuple[int, ...]) -> tuple[int, ...]:
+    """Return some dependencies without the `items_among` them."""
+    items = {item for of_map in items_among(run, needs).values() for item in of_map}
+    return tuple(each for each in needs if each not in items)
+
+
 def _with_items(run: RunState, task: int, needs: tuple[int, ...]) -> tuple[int, ...]:
-    former = {item for items in items_among(run, needs).values() for item in items}
-    others = [each for each in needs if each not in former]
+    others = without_items(run, needs)
     gathers = [each for each in others if reads_items(run, task, each)]
     return (*others, *(item for gather in gathers for item in run.dependencies[gather][1:]))

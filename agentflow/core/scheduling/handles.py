@@ -11,7 +11,7 @@ import inspect
 import itertools
 import operator
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from types import FunctionType
 from typing import (
@@ -63,7 +63,7 @@ class WorkflowLike(Protocol):
     sources: dict[TaskId, RunOutput]
     _barriers: frozenset[TaskId]
     _batch_sizes: Mapping[TaskId, int]
-    _returning_exceptions: frozenset[TaskId]
+    _returning_exceptions: Set[TaskId]
 
     @property
     def calls(self) -> dict[TaskId, Call]:
@@ -385,7 +385,7 @@ def item_ids(handle: MapHandle) -> tuple[TaskId, ...]:
 
 def return_exceptions_of(handle: MapHandle) -> None:
     """Record that a map has `return_exceptions=True`."""
-    handle.flow._returning_exceptions |= {handle.id, *item_ids(handle)}
+    vars(handle.flow).setdefault("_returning_exceptions", set()).update([handle.id, *item_ids(handle)])
 
 
 def returns_exception(flow: WorkflowLike, task: TaskId) -> bool:

@@ -37,8 +37,6 @@ def subgraph_of(handle: Handle) -> Workflow:
     needs_of = dict(zip(ids, dependencies, strict=True))
     # A dependency that does not exist is reported when the subgraph is submitted.
     needed = reachable(ids_of([handle]), lambda task: needs_of.get(task, ()))
-    if needed == needs_of.keys() and whole.ends() in ([handle], [handle.id]):
-        return whole
     tasks = [task for task in ids if task in needed]
     all_are_calls = len(calls_in(whole)) == len(ids)
     calls = {task: call_in(whole, task) for task in tasks if all_are_calls or task in whole.calls}

@@ -15,7 +15,7 @@ import functools
 import importlib
 import inspect
 import sys
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Set
 from datetime import timedelta
 from itertools import chain, islice
 from operator import countOf
@@ -194,7 +194,7 @@ class Workflow(Viewable, SuggestsNames):
     _batch_sizes: Mapping[TaskId, int] = MappingProxyType({})
     """The `batch_size=` of each map that has one."""
 
-    _returning_exceptions: frozenset[TaskId] = frozenset()
+    _returning_exceptions: Set[TaskId] = frozenset()
     """The maps with `return_exceptions=True`, and their items as far as those are known."""
 
     _target: TaskId | None = None

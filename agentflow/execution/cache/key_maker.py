@@ -129,7 +129,7 @@ def maker_of(keys: RunKeys) -> KeyMaker:
 def revised_keys(keys: RunKeys, flow: Workflow | None, settings: CallerSettings) -> RunKeys:
     """Return the keys for a retry with redefined functions. Without their workflow, no further result is cached.
 
-    That is so for an unfinished run, and for a workflow that a task returned. The next submission stores their results.
+    That is so for an unfinished run, a subgraph, and a workflow that a task returned. The next submission stores their results.
     """
     if flow is None:
         unknown = CallKey(uncacheable_reason=REDEFINED)

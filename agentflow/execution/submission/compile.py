@@ -32,6 +32,7 @@ from agentflow.core.scheduling.call_columns import CallColumns, ItemPositions
 from agentflow.core.scheduling.call_limits import check_async, function_name, is_waiting, parse_rate
 from agentflow.core.scheduling.handles import HasOutput, find_handles, item_ids
 from agentflow.core.scheduling.signatures import name_of
+from agentflow.core.scheduling.subgraphs import whole_of
 from agentflow.core.scheduling.task_options import ids_of
 from agentflow.core.scheduling.tasks import DEFAULT_DURATION_SECS, RetryOn
 from agentflow.core.scheduling.workflow import calls_in, settings_in, waits_for_whole_source
@@ -47,6 +48,7 @@ from agentflow.execution.submission.shared_generators import (
     Readers,
     Submission,
     Taken,
+    as_in_whole,
     shared_draws,
     taken_as_arguments,
     taken_as_variables,
@@ -450,7 +452,11 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     if batch_sizes_in(flow):
         graph = _with_joints(graph, _joint_maps(flow, position), calls)
     if returning := {position[task] for task in flow._returning_exceptions if task in position}:
-        graph = _with_returned_errors(graph, returning)
+        # The items of a dynamic map get their options from its expander.
+        returning |= {expander for expander, gather in graph.expands if gather in returning}
+        graph = _with_flag(graph, returning, "returns_error")
+    if waiting := {position[expander_id(task)] for task in flow.expansions if _only_awaits_maps(flow, task)}:
+        graph = _with_flag(graph, waiting, "only_awaits_maps")
     retry_on = {i: node.retry_on for i, node in nodes.items() if node.retry_on is not None}
     retried = {i for i, node in nodes.items() if node.retries}
     began = THREAD_TIME()
@@ -458,6 +464,9 @@ def split_workflow(flow: Workflow) -> tuple[Grown, CallTable]:
     table = CallTable(kept, position, retry_on, ends, lent)
     if may_have_generator:
         table.with_generators = taken_as_arguments(calls, ids)
+        if table.with_generators and (whole := whole_of(flow)) is not flow:
+            all_ids, _, all_calls, _ = _tasks_of(whole)
+            table.with_generators = as_in_whole(table.with_generators, position, all_calls, all_ids)
     if asked := {at: node.executor for at, node in nodes.items() if node.executor}:
         table.executors = list(map(asked.get, range(len(ids))))
     if len(calls) == 1 and lent:
@@ -503,12 +512,20 @@ def _with_joints(graph: Grown, maps: Mapping[Joint, Sequence[int]], calls: Seque
     return replace(graph, options=tuple(distinct.values()), option_of=option_of)
 
 
-def _with_returned_errors(graph: Grown, tasks: set[int]) -> Grown:
-    """Set `returns_error` for some tasks. The items of a dynamic map get their options from its expander."""
-    tasks = tasks | {expander for expander, gather in graph.expands if gather in tasks}
+def _only_awaits_maps(flow: Workflow, task: TaskId) -> bool:
+    """Return whether a dynamic map runs after another one, and its calls take none."""
+    others = set(flow.tasks[task].dependencies) - {flow.expansions[task].id}
+    if flow.expansions.keys().isdisjoint(others):
+        return False
+    call = flow.calls[task]
+    return flow.expansions.keys().isdisjoint(ids_of(find_handles((call.args[1:], call.kwargs))))
+
+
+def _with_flag(graph: Grown, tasks: set[int], flag: str) -> Grown:
+    """Set one of the `TaskOptions` to True for some tasks."""
     pairs = [(number, at in tasks) for at, number in enumerate(graph.option_of or (0,) * len(graph.ids))]
     distinct = {pair: at for at, pair in enumerate(dict.fromkeys(pairs))}
-    options = tuple(replace(graph.options[number], returns_error=returns) for number, returns in distinct)
+    options = tuple(replace(graph.options[number], **{flag: is_set}) for number, is_set in distinct)
     return replace(
         graph, options=options, option_of=tuple(map(distinct.__getitem__, pairs)) if len(options) > 1 else ()
     )

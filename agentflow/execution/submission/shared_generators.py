@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import FunctionType
 from typing import Any, Final, NamedTuple
@@ -93,6 +93,23 @@ def taken_as_arguments(calls: Sequence[Call | None], tasks: Sequence[TaskId]) ->
         for value in (*values, *bound_arguments(call.fn)):
             take(value, takers)
     return [Taken(generators, takers) for _, generators, takers in found.values() if generators]
+
+
+def as_in_whole(
+    taken: list[Taken], position: Mapping[TaskId, int], calls: Sequence[Call | None], tasks: Sequence[TaskId]
+) -> list[Taken]:
+    """Return what a subgraph takes, with all its takers in the whole workflow. Those that are left out have no real position."""
+
+    def moved(taker: Taker) -> Taker:
+        at = taker.place.call
+        return taker._replace(place=taker.place._replace(call=position.get(tasks[at], -1 - at)))
+
+    wanted = {id(generator) for each in taken for generator in each.generators}
+    return [
+        Taken(generators, list(map(moved, takers)))
+        for generators, takers in taken_as_arguments(calls, tasks)
+        if not wanted.isdisjoint(map(id, generators))
+    ]
 
 
 def taken_as_variables(

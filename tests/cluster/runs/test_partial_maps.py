@@ -332,3 +332,22 @@ def test_the_advice_of_the_warning_about_zipping_works(sim, is_dynamic):
         flow.map(max, xs, names["ys"])
     (advice,) = re.findall(r"write (.*)\. To give", str(caught[0].message))
     assert sim.submit(eval(advice, names)).result() == [4, 27]
+
+
+@pytest.mark.parametrize(
+    ("map_options", "rule"), [({}, "all_done"), ({"return_exceptions": True}, "all_success")]
+)
+def test_the_items_of_a_map_that_only_waits_for_a_failed_one_do_not_depend_on_its_items(
+    sim, map_options, rule
+):
+    flow = af.Workflow()
+    names = flow.add(list, ("flaky", *"abcdefghi"))
+    flow.map(len, names, after=flow.map(read, names, **map_options), when=rule, id="late")
+    run = sim.submit(flow).wait()
+    for _ in range(2):
+        assert run.result("late") == [5, *[1] * 9]
+        state = sim.plane().runs[run.id]
+        assert len(state.dependencies[state.position["late[3]"]]) == 3
+        run.retry().wait()
+    assert run.ok
+    assert sim.check()

@@ -5,10 +5,11 @@ from contextlib import closing
 
 import pandas as pd
 import pytest
-from cached import observing
+from cached import observing, run_in_ipython
 from polling import SOON
 
 import agentflow as af
+from agentflow.core.scheduling.subgraphs import subgraph_of, target_of
 
 
 def listing():
@@ -183,3 +184,49 @@ def test_two_tasks_of_one_workflow_have_a_schedule_each():
 def test_the_script_of_a_simulation_names_the_handle(sim):
     sim.submit(reports()["daily"]).wait()
     assert "sim.submit(reports['daily'])" in str(sim.script())
+
+
+def draw_from(_, generator):
+    return generator.random()
+
+
+def sharing_generators():
+    flow, given = af.Workflow(), random.Random(0)
+    made = flow.add(random.Random, 1)
+    for name, generator in {"given": given, "made": made}.items():
+        flow.add(draw_from, 0, generator, id=f"first {name}")
+        flow.add(draw_from, 1, generator, id=f"second {name}")
+    flow.map(draw_from, range(2), random.Random(2), id="of given")
+    flow.map(draw_from, range(2), flow.add(random.Random, 3), id="of made")
+    flow.add(draw_from, 0, random.Random(4), id="alone")
+    return flow
+
+
+def test_a_task_draws_from_a_shared_generator_as_in_the_whole_workflow():
+    def run(work):
+        return af.Simulation(masters=1, workers=1).submit(work, keep=True)
+
+    whole = {
+        task: value for task, value in run(sharing_generators()).results().items() if type(value) is float
+    }
+    assert len(set(whole.values())) == len(whole) == 9
+    assert {task: run(sharing_generators()[task]).result() for task in whole} == whole
+
+
+def test_a_part_does_not_gain_the_tasks_that_are_added_later():
+    flow = af.Workflow()
+    part = subgraph_of(flow.add(listing))
+    flow.add(draw)
+    assert (list(part), target_of(part)) == (["listing"], "listing")
+
+
+def test_a_retry_with_a_redefined_function_stores_nothing_for_an_equal_task(tmp_path):
+    names = run_in_ipython("def sample(): raise ValueError")
+    flow = af.Workflow()
+    flow.add(names["sample"], id="a")
+    flow.add(names["sample"], id="b")
+    with af.Cluster(masters=1, workers=1, cache=tmp_path) as cluster:
+        run = cluster.submit(flow["b"]).wait(SOON)
+        exec("def sample(): return 1", names)
+        assert run.retry().result(timeout=SOON) == 1
+        assert cluster.cache.entries().empty
