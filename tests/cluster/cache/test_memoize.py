@@ -116,7 +116,10 @@ def test_it_runs_in_the_callers_thread_and_raises_the_functions_own_exception(bo
 
     before = {thread.name for thread in threading.enumerate()}
     assert fail(False) == threading.current_thread().name
-    assert {thread.name for thread in threading.enumerate()} - before <= {"agentflow-unpatch"}
+    assert {thread.name for thread in threading.enumerate()} - before <= {
+        "agentflow-unpatch",
+        "agentflow-watch",
+    }
     with pytest.raises(KeyError) as raised:
         fail(True)
     assert raised.value is error
