@@ -315,7 +315,7 @@ OWN_PICKLING = {
 @pytest.mark.parametrize(
     "kind", ["getstate", "reduce", "pydantic", pytest.param("sklearn", marks=pytest.mark.slow)]
 )
-def test_objects_with_their_own_pickling_borrow_the_table_that_they_share(notebook, kind):
+def test_objects_with_their_own_pickling_borrow_the_table_that_they_share(notebook, tmp_path, kind):
     if kind in ("sklearn", "pydantic"):
         pytest.importorskip(kind)
     notebook.run(OWN_PICKLING[kind])
@@ -331,7 +331,7 @@ def test_objects_with_their_own_pickling_borrow_the_table_that_they_share(notebo
             method.__self__.lock = lock
     contents = CallContents(is_strict=False)
     contents.add_calls([Call(method) for method in notebook.methods])
-    snapshot = PickledFunction(contents, Constants(), Blobs(lambda: "unused"), is_kept=False)
+    snapshot = PickledFunction(contents, Constants(), Blobs(lambda: str(tmp_path / "blob")), is_kept=False)
     assert snapshot.size_bytes < 2 * len(pickle.dumps(notebook.table))
     copy = snapshot.load()
     assert not any(hasattr(obj, "number") or hasattr(obj, "__self__") for obj in copy.objects)
