@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from agentflow._util.text import shorten
 from agentflow.core.scheduling import MapHandle, TaskHandle
-from agentflow.errors.url_secrets import MASK, SECRET_NAME, hide_secrets
+from agentflow.errors.url_secrets import MASK, SECRET_NAME, hide_secrets, may_have_secrets
 from agentflow.objects.guarded_repr import guarded_repr
 
 VALUE_CHARS: Final = 100
@@ -115,9 +115,10 @@ def is_array(value: Any) -> bool:
 
 def masked(text: str) -> str:
     """Hide the secrets in a string or in an object's repr. Do so before shortening, which may cut off their names."""
-    if "=" not in text and ":" not in text:
-        return text
-    return _SECRET_SETTING.sub(r"\1***", hide_secrets(text))
+    if may_have_secrets(text):
+        text = hide_secrets(text)
+    may_have_setting = "=" in text or "':" in text or '":' in text
+    return _SECRET_SETTING.sub(r"\1***", text) if may_have_setting else text
 
 
 def listed(brackets: str, items: Iterable[str], count: int, depth: int) -> str:

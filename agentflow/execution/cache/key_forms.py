@@ -54,11 +54,6 @@ class KeyForm(msgspec.Struct, frozen=True, array_like=True, gc=False):
     number: int = 1
 
     @property
-    def identity(self) -> bytes:
-        """What equal calls share, apart from their inputs."""
-        return digest_of(self.head, self.arguments)
-
-    @property
     def digest(self) -> bytes:
         """Identifies the call apart from its inputs. For one that has none, this is the key."""
         return digest_of(self.head, self.arguments, self.number)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import itertools
 import os
 import zlib
@@ -171,10 +172,10 @@ class _Function(msgspec.Struct, frozen=True):
 
     Attributes
     ----------
-    fn : callable
-        The function. Holding it keeps its `id` from being used again.
+    call : Call
+        A call without arguments. It keeps the `id` of the function from being used again.
     own : Fingerprint
-        That of a call without arguments.
+        That of this call.
     data_digest : bytes
         The digest that `thorough` yields for the function.
     has_all_code : bool
@@ -185,7 +186,7 @@ class _Function(msgspec.Struct, frozen=True):
         As in `Reach`, for all `reaches`.
     """
 
-    fn: Any
+    call: Call
     name: str
     owner: str
     own: Fingerprint
@@ -317,16 +318,24 @@ class CallKeys:
         function = self._function(call.fn, code, fingerprinter)
         if function.uncacheable_reason:
             return CallKey(uncacheable_reason=function.uncacheable_reason)
+        # The digests of most arguments need no code added, and are not taken a second time.
         is_as_hashed = function.has_all_code and fingerprinter is self._surveyor
-        values, rest = fingerprinter.argument_digests(call, digests if is_as_hashed else None)
+        values: list[bytes] | None
+        if is_as_hashed and len(digests) == 1 + len(call.args) + len(call.kwargs) and not function.ignored:
+            values, rest = [combine_digests([each]) for each in digests[1:]], b""
+        else:
+            values, rest = fingerprinter.argument_digests(call)
         arguments = _Arguments(task, plain, values, function.ignored)
         seed = task.seed + function.settings + rest + arguments.shared_inputs
         head = function.head(self._salt, function.own.code, seed + function.clients)
         form = KeyForm(head, arguments.named_by(function.parameters))
-        number, after = numbers.add(task.task, form.identity, task.takes, task.before, task.source)
-        form = KeyForm(head, form.arguments, number)
+        digest = form.digest  # equal calls share it until they are numbered
+        number, after = numbers.add(task.task, digest, task.takes, task.before, task.source)
+        if number != form.number:
+            form = KeyForm(head, form.arguments, number)
+            digest = form.digest
 
-        met = versions.meet(Call(call.fn), fingerprinter, function.reaches)
+        met = versions.meet(function.call, fingerprinter, function.reaches)
         edits = met.edits
         if function.clients:  # a result without them in its key has facts about their environment variables
             edits = [Edit(function.own.code, None), *edits]
@@ -340,7 +349,7 @@ class CallKeys:
         ]
         has_inputs = bool(task.takes or after or task.source)
         return CallKey(
-            digest=form.digest,
+            digest=digest,
             takes=task.takes,
             after=after,
             function=function.name,
@@ -361,7 +370,7 @@ class CallKeys:
         reaches = (self._settings_reach, *map(self._surveyor.reach, code))
         reasons = (own.incomparable_reason, *(reach.uncacheable_reason for reach in reaches))
         known = self._functions[key] = _Function(
-            fn=fn,
+            call=Call(fn),
             name=name_of(fn),
             owner=owner_of(fn),
             own=own,
@@ -431,12 +440,12 @@ class _Arguments:
         call, values = self._call, self._values
         if values is None:
             return [(f"rows in {which}", b"") for which in sorted(map(str, self._rows))]
-        spelled: tuple[int | str, ...] = (*range(len(call.args)), *call.kwargs)
         found: list[tuple[Name, bytes | Slot]] = []
-        for name, at in parameters.bind(len(call.args), call.kwargs):
+        for name, at, which in _bound(
+            parameters.positional, parameters.keywords, len(call.args), *call.kwargs
+        ):
             if name in self._ignored:
                 continue
-            which = spelled[at]
             if which in self._rows:  # the function gets a list of such values, which equals no default
                 name = f"[{name}]"
             default = parameters.defaults.get(name, b"") if isinstance(name, str) else b""
@@ -447,6 +456,15 @@ class _Arguments:
             elif values[at] != default:
                 found.append((name, values[at]))
         return found
+
+
+@functools.lru_cache(256)  # the calls of a map are spelled alike
+def _bound(
+    positional: tuple[str, ...], by_keyword: tuple[str, ...], count: int, *keywords: str
+) -> list[tuple[Name, int, int | str]]:
+    """Return what `Parameters.bind` does, each with the position or keyword by which it is passed."""
+    spelled: tuple[int | str, ...] = (*range(count), *keywords)
+    return [(name, at, spelled[at]) for name, at in Parameters(positional, by_keyword).bind(count, keywords)]
 
 
 def _around(argument: Any, digest: bytes, count: int) -> bytes:

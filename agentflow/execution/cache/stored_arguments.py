@@ -11,6 +11,7 @@ import datetime
 import decimal
 import enum
 import functools
+import itertools
 import pickle
 import re
 from collections.abc import Collection
@@ -71,7 +72,7 @@ def unpack_arguments(packed: bytes) -> dict[str, Any]:
 
 def _described(call: Call) -> dict[str, Any]:
     ignored = ignored_by_task(call.fn)
-    arguments = list(_by_name(call, ignored).items())[:MAX_ARGUMENTS]
+    arguments = itertools.islice(_by_name(call, ignored).items(), MAX_ARGUMENTS)
     return {
         name: MASK if type(value) not in _NEVER_SECRET and _is_secret(name) else _stored(value)
         for name, value in arguments
@@ -85,6 +86,8 @@ _is_secret: Final = functools.lru_cache(1024)(is_secret)
 def _by_name(call: Call, ignored: Collection[str]) -> dict[str, Any]:
     """Return the arguments of a plain call, by the names that decide whether they are masked."""
     fn, args = call.fn, call.args
+    if type(fn) is FunctionType:
+        return _bound(call, ignored)
     if isinstance(fn, JoblibTask):
         inner = plain_call(Call(args[0], args[1:], call.kwargs))
         own = ignored_by_task(inner.fn)
@@ -117,7 +120,10 @@ def _bound(call: Call, ignored: Collection[str]) -> dict[str, Any]:
     given = defaults_by_name(function) | call.kwargs | dict(zip(positional, args, strict=False))
     if not all(map(given.__contains__, names)):  # it has inserted one
         return _numbered(args, 0) | call.kwargs
-    return {name: given[name] for name in names} | _numbered(args[len(positional) :], len(positional)) | given
+    ordered = {name: given[name] for name in names}
+    if len(args) > len(positional):
+        ordered |= _numbered(args[len(positional) :], len(positional))
+    return ordered | given
 
 
 def _innermost(fn: Any) -> tuple[FunctionType | None, int, bool]:
@@ -127,7 +133,8 @@ def _innermost(fn: Any) -> tuple[FunctionType | None, int, bool]:
         return next(makers, None), 1, False
     function, bound = python_function(fn)
     outermost = function or fn
-    if wrapped_by(outermost) is None:
+    # Looking for an attribute that is missing takes as long as the rest.
+    if (function and not function.__dict__) or wrapped_by(outermost) is None:
         return function, bound, False
     *decorators, inner = reach([outermost], lambda _: frozenset({"wrapped"}))
     return python_function(inner)[0], bound, any(map(is_users_function, decorators))
@@ -142,7 +149,10 @@ def _numbered(args: tuple[Any, ...], first: int) -> dict[str, Any]:
 
 def _stored(value: Any) -> Any:
     """Return a small plain value itself, and a short text for any other."""
-    value = _as_built_in(value)
+    if _is_small(value):
+        return value
+    if type(value) is not str:
+        value = _as_built_in(value)
     kind = type(value)
     if _is_small(value) or (kind is datetime.datetime and value.tzinfo is None):
         return value
@@ -161,8 +171,6 @@ def _stored(value: Any) -> Any:
 
 def _as_built_in(value: Any) -> Any:
     """Convert a path, or a scalar of NumPy or pandas. Return any other value as it is."""
-    if type(value) in _PLAIN or type(value) is str:
-        return value
     if issubclass(type(value), File | PurePath) or is_a(value, "numpy", "str_"):
         return str(value)
     if is_a(value, "numpy", "number", "bool_") and value.dtype.kind != "m":
@@ -212,7 +220,8 @@ def _without_tokens(text: str) -> str:
     >>> _without_tokens("sk-proj-4fT9xQ2mZp7LwB3nVc8K and temperature_by_month_2024, 9f86d081884c7d659a2feaa0.csv")
     'sk-p*** and temperature_by_month_2024, 9f86d081884c7d659a2feaa0.csv'
     """
-    return text if len(text) < _TOKEN_CHARS else _WORD.sub(_masked_word, text)
+    may_have_one = len(text) >= _TOKEN_CHARS and max(map(len, text.split()), default=0) >= _TOKEN_CHARS
+    return _WORD.sub(_masked_word, text) if may_have_one else text
 
 
 def _masked_word(match: re.Match[str]) -> str:

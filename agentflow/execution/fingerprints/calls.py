@@ -226,15 +226,12 @@ class Fingerprinter:
         digest, reason, hashed = known
         return Fingerprint(data, digest, reason), digests, hashed
 
-    def argument_digests(self, call: Call, plain: Sequence[bytes] | None) -> tuple[list[bytes] | None, bytes]:
+    def argument_digests(self, call: Call) -> tuple[list[bytes] | None, bytes]:
         """Return the digest of each argument of a comparable call with the code in it, and one of all that those leave out.
 
         A value has the same digest as the result of a task. There is no list if arguments share a mutable part.
-        `plain` has the digests from `thorough`, if the arguments are known to lead to no code.
         """
         count = len(_parts(without_ignored(call)))
-        if plain is not None and len(plain) == count:
-            return [combine_digests([digest]) for digest in plain[1:]], b""
         data, hashes, digests = self._hash_data(call)
         code = _code_in(hashes)
         if len(digests) < count:

@@ -311,9 +311,12 @@ class ValueHash:
             self.add(parts)
 
 
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
 def digest_of(*parts: Any) -> bytes:
     """Return the digest of some bytes, numbers, strings and sequences of these, as for the key of an entry."""
-    return hashlib.sha256(msgspec.msgpack.encode(parts)).digest()
+    return hashlib.sha256(_encode(parts)).digest()
 
 
 def combine_digests(digests: Sequence[bytes]) -> bytes:
