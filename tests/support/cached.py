@@ -141,3 +141,28 @@ def close_files_of_xarray():
 
     while FILE_CACHE:
         FILE_CACHE.popitem()[1].close()
+
+
+MEMOIZED = """
+    from pathlib import Path
+    cache = af.Cache(FOLDER + "/cache")
+    @cache.memoize
+    def load(shop): called("load"); return int(Path(FOLDER, shop + ".txt").read_text())
+    def report(shop): called("report"); return load(shop) + 1
+"""
+
+
+def check_memoized_calls_in_tasks(cluster, folder):
+    """Check that the tasks of a cluster with the cache of a `Notebook` share the results of memoized calls."""
+    book = Notebook(folder)
+    names = book.restart(MEMOIZED)
+    load, report = names["load"], names["report"]
+    for shop in ("north", "south"):
+        (folder / f"{shop}.txt").write_text("1")
+    load("north")
+    book.calls()
+    for calls in (["load", "report", "report"], []):
+        assert (cluster.map(report, ["north", "south"]).result(), book.calls()) == ([2, 2], calls)
+    assert (load("south"), book.calls()) == (1, [])
+    (folder / "north.txt").write_text("10")
+    assert (cluster.map(report, ["north", "south"]).result(), book.calls()) == ([11, 2], ["load", "report"])

@@ -46,6 +46,7 @@ _PLAIN: Final = frozenset(
 _NEVER_SECRET: Final = (type(None), bool)
 _INT_BITS: Final = 256
 
+_NAME_CHARS: Final = 30
 _TOKEN_CHARS: Final = 20
 _WORD: Final = re.compile(rf"(?<![\w-])[\w-]{{{_TOKEN_CHARS},}}+(?!\.[A-Za-z]\w{{0,7}}\b)", re.ASCII)
 """A long word that is not the stem of a file's name."""
@@ -162,7 +163,7 @@ def _stored(value: Any) -> Any:
         return value
     if kind is str:
         # The end is masked before it is cut off, since the cut may separate a secret from its mark.
-        text = _without_tokens(masked(value[: 2 * TEXT_CHARS]))
+        text = _without_tokens(_up_to_secret(masked(value[: 2 * TEXT_CHARS])))
         return text if len(text) <= TEXT_CHARS else f"{text[:TEXT_CHARS]}..."
     if issubclass(kind, str):  # its class may be meant to hide it
         return _repr(value, TEXT_CHARS)
@@ -192,7 +193,7 @@ def _repr(value: Any, chars: int, *, is_field: bool = False) -> str:
     if issubclass(kind, type | FunctionType | BuiltinFunctionType):
         return str(value.__name__)
     if kind is str:
-        return repr(_without_tokens(value))
+        return repr(_without_tokens(_up_to_secret(value)))
     if _is_small(value) or kind.__module__ in ("datetime", "numpy", "pathlib") or kind is range:
         return short_repr(value, chars)
     if not is_field and (fields := _fields_of(value)):
@@ -210,6 +211,21 @@ def _fields_of(value: Any) -> dict[str, Any]:
         return dict(zip(getattr(value, "_fields", ()), value, strict=False))
     attributes = (part for part in parts_of(value, frozenset({"attribute"})) if type(part.name) is str)
     return {name: part for _, name, part in attributes if type(part) in (int, float) and name[:1] != "_"}
+
+
+def _up_to_secret(text: str) -> str:
+    """Mask all that follows the name of a secret and a colon, as in a header or in YAML.
+
+    Examples
+    --------
+    >>> _up_to_secret("Host: example.org, Authorization: Bearer tiger")
+    'Host: example.org, Authorization: ***'
+    """
+    parts = text.split(": ")
+    for at, part in enumerate(parts[:-1]):
+        if _is_secret(part[-_NAME_CHARS:].rpartition(" ")[2]):
+            return ": ".join([*parts[: at + 1], MASK])
+    return text
 
 
 def _without_tokens(text: str) -> str:

@@ -6,7 +6,7 @@ import sys
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 import pytest
-from cached import Notebook, cached_tasks, reasons
+from cached import Notebook, cached_tasks, check_memoized_calls_in_tasks, reasons
 
 import agentflow as af
 
@@ -146,3 +146,7 @@ def check_another_program(cluster, book):
         again = other.submit(book.restart(source)["flow"], reuse=other.attach(first))
         assert again.result(timeout=120) == 0
         assert again.frames.attempts().empty
+
+
+def test_a_task_shares_the_results_of_memoized_calls_and_follows_their_files(cluster, tmp_path):
+    check_memoized_calls_in_tasks(cluster, tmp_path)

@@ -113,6 +113,8 @@ NOON = datetime.datetime(2024, 1, 2, 12)
         (Settings(0.1, "tiger"), "Settings(rate=0.1, password=***)"),
         ({"Authorization": "tiger"}, "{'Authorization': ***}"),
         ("https://ann:tiger@example.org/?key=tiger", "https://ann:***@example.org/?key=***"),
+        ("host: db\npassword: tiger", "host: db\npassword: ***"),
+        (["Authorization: Bearer tiger"], "['Authorization: ***']"),
         (f"sk-{KEY}", "sk-4***"),
         ([f"Bearer {KEY}"], "['Bearer 4fT9***']"),
     ],

@@ -28,6 +28,7 @@ import pandas as pd
 import process_state
 import psutil
 import pytest
+from cached import Notebook, check_memoized_calls_in_tasks
 from local_dask import local_dask
 from local_ray import local_ray, ray_node
 from polling import SOON, until, until_collected
@@ -965,3 +966,8 @@ def test_a_function_with_batch_size_gets_lists_and_only_its_bad_row_fails(cluste
     run = cluster.map(sizes, [1, 1, 1, 1, 1, 1, 1, 0], batch_size=4, return_exceptions=True)
     *good, bad = run.result()
     assert (good, type(bad)) == ([4, 4, 4, 4, 2, 2, 1], ZeroDivisionError)
+
+
+def test_a_task_shares_the_results_of_memoized_calls_and_follows_their_files(engine, tmp_path):
+    with Notebook(tmp_path).cluster(executor=engine) as cluster:
+        check_memoized_calls_in_tasks(cluster, tmp_path)
