@@ -109,7 +109,7 @@ class _HashedCode(msgspec.Struct, frozen=True):
         )
 
 
-# Pickled into homes: its module and its name must stay.
+# Pickled into homes with the code of `memoize`: its module, its name and all that this code uses must stay.
 class MemoizedCalls:
     """The calls of one memoized function. Any thread may use it; its fields change in single operations."""
 
