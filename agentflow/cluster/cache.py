@@ -192,7 +192,8 @@ class Cache:
         DataFrame
             A column for each argument; the result, spread as in `Run.table`; `created_at`; the `run_s` that the call took;
             the `version` of its code and globals; in `outdated` which of its files has changed since; and in `not_loaded`
-            the reason if a result is left out. Only small plain arguments are stored. Others have a short description, and what looks like a secret is masked.
+            the reason if a result is left out. Only small plain arguments are stored. Others have a short description,
+            and what looks like a secret is masked.
 
         Examples
         --------

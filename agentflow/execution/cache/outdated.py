@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import enum
+import itertools
 import zlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final, NamedTuple
 
@@ -26,7 +27,7 @@ from agentflow.execution.cache.keys import (
 )
 from agentflow.execution.cache.lost_writes import LOST_WRITE
 from agentflow.execution.cache.numbering import number_handles
-from agentflow.execution.cache.parameters import parameters_of, plain_call
+from agentflow.execution.cache.parameters import Parameters, parameters_of, plain_call
 from agentflow.execution.cache.plan import AFTER_FAILURE, in_order
 from agentflow.execution.cache.serving import NO_VALUE
 from agentflow.execution.cache.survey import changed_parts
@@ -69,6 +70,7 @@ class _Forecast:
         self._flow = flow
         self._keys = keys
         self._receipts: dict[TaskId, Receipt] = {}
+        self._stored: dict[tuple[str, int], _StoredCalls] = {}
 
     def pass_on(self, task: TaskId, before: Sequence[TaskId]) -> None:
         """Account for a task without a function."""
@@ -111,13 +113,12 @@ class _Forecast:
             return True
         # Another call may have been given the values that this one takes from tasks.
         given = plain_call(self._flow.calls[task])
-        new = call.checksums(())
-        return bool(_arguments_with_handles(given)) and any(
-            # Code among those values adds parts, and an edit may have been accepted.
-            (len(call.forms) > 1 or new.parts.items() <= old.parts.items())
-            and not any(_changed_arguments(given.fn, old.arguments, new.arguments, ()))
-            for old in self._checksums.get(call.function, ())
-        )
+        if not _arguments_with_handles(given):
+            return False
+        if (key := (call.function, id(given.fn))) not in self._stored:
+            entries = (entry for entry in self._entries if entry.function == call.function)
+            self._stored[key] = _StoredCalls(given.fn, entries)
+        return self._stored[key].may_equal(call.checksums(()), has_edits=len(call.forms) > 1)
 
     def _receipt(self, task: TaskId) -> Receipt:
         return self._receipts.get(task) or Receipt()
@@ -166,22 +167,63 @@ class _Forecast:
         return {entry.call for entry in self._entries}
 
     @cached_property
-    def _checksums(self) -> dict[str, list[KeyChecksums]]:
-        """Those of the entries, by the name of their function."""
-        found: dict[str, list[KeyChecksums]] = {}
-        for entry in self._entries:
-            if entry.facts is not None:
-                checksums = msgspec.msgpack.decode(entry.checksums, type=KeyChecksums)
-                found.setdefault(entry.function, []).append(checksums)
-        return found
-
-    @cached_property
     def _latest(self) -> dict[tuple[TaskId, str | None, str | None], Entry]:
         """The most recently used entry of each task id, within each workflow and for each function."""
         latest: dict[tuple[TaskId, str | None, str | None], Entry] = {}
         for entry in self._entries:
             latest[entry.task, entry.workflow, None] = latest[entry.task, None, entry.function] = entry
         return latest
+
+
+class _StoredCalls:
+    """The stored calls of one function, indexed so that a task is not compared with all of them. One thread owns it."""
+
+    def __init__(self, fn: Any, entries: Iterable[Entry]) -> None:
+        self._fn = fn
+        self._names = _positional_parameters(fn)
+        self._defaults = _default_checksums(parameters_of(fn, flat_digest))
+        stored = (
+            msgspec.msgpack.decode(entry.checksums, type=KeyChecksums)
+            for entry in entries
+            if entry.facts is not None
+        )
+        self._calls = list({_without_inputs(each): each for each in stored}.values())
+        self._by_argument: dict[tuple[int | str, int], list[KeyChecksums]] = {}
+        for each in self._calls:
+            for which, checksum in each.arguments.items():
+                self._by_argument.setdefault((self._names.get(which, which), checksum), []).append(each)
+        self._answers: dict[tuple[Hashable, bool], bool] = {}
+
+    def may_equal(self, new: KeyChecksums, *, has_edits: bool) -> bool:
+        """Return whether a call may turn out to be a stored one, once the results that it takes are known."""
+        if (key := (_without_inputs(new), has_edits)) not in self._answers:
+            self._answers[key] = any(
+                # Code among those results adds parts, and an edit may have been accepted.
+                (has_edits or new.parts.items() <= old.parts.items())
+                and not any(_changed_arguments(self._fn, old.arguments, new.arguments, ()))
+                for old in self._candidates(new)
+            )
+        return self._answers[key]
+
+    def _candidates(self, new: KeyChecksums) -> Iterable[KeyChecksums]:
+        """Return the calls that may agree with the argument of a call that the fewest do."""
+        fewest: Sequence[list[KeyChecksums]] = [self._calls]
+        for which, checksum in new.arguments.items():
+            name = self._names.get(which, which)
+            if checksum in (FROM_TASK, self._defaults.get(name)):  # a stored call need not have it
+                continue
+            agreeing = [self._by_argument.get((name, each), []) for each in (checksum, FROM_TASK)]
+            if sum(map(len, agreeing)) < sum(map(len, fewest)):
+                fewest = agreeing
+        return itertools.chain.from_iterable(fewest)
+
+
+def _without_inputs(checksums: KeyChecksums) -> Hashable:
+    return tuple(checksums.parts.items()), tuple(checksums.arguments.items())
+
+
+def _default_checksums(parameters: Parameters) -> dict[int | str, int]:
+    return {name: zlib.crc32(digest) for name, digest in parameters.defaults.items() if digest}
 
 
 class ChangeKind(enum.Enum):
@@ -247,7 +289,7 @@ def _changed_arguments(
     """Compare the checksums of two calls' arguments, by keyword or by position from 1. Position 0 is the function."""
     parameters = _positional_parameters(fn)
     own = parameters_of(fn, flat_digest)
-    defaults: dict[int | str, int] = {name: zlib.crc32(each) for name, each in own.defaults.items() if each}
+    defaults = _default_checksums(own)
     before, after = ({parameters.get(which, which): which for which in each} for each in (old, new))
     for name in before | after:
         was, now = before.get(name), after.get(name)

@@ -6,6 +6,7 @@ import functools
 import inspect
 import random
 from pathlib import Path
+from unittest import mock
 
 import pandas as pd
 import pytest
@@ -13,6 +14,7 @@ from cached import Notebook, as_release_0_9, reasons
 from polling import SOON
 
 import agentflow as af
+from agentflow.execution.cache import outdated
 from agentflow.execution.cache.parameters import parameters_of
 
 SOURCE = """
@@ -254,6 +256,16 @@ def test_outdated_is_not_certain_of_items_that_another_way_has_stored(book, clus
         flow.map(label, listing(flow, TEXTS), size=size)
         certain[size] = cluster.outdated(flow).set_index("task").certain["label"]
     assert certain == {2: False, 3: True}
+
+
+def test_outdated_does_not_compare_each_new_item_with_every_stored_call(book, cluster):
+    label = book.restart(SOURCE)["label"]
+    cluster.map(label, map(str, range(40)), size=3).wait()
+    flow = af.Workflow()
+    flow.map(label, map(str, range(20, 60)), size=flow.add(abs, -3, cache=False))
+    with mock.patch.object(outdated, "_changed_arguments", wraps=outdated._changed_arguments) as compared:
+        assert cluster.outdated(flow).certain.tolist() == [True, *[False] * 20, *[True] * 20]
+    assert compared.call_count <= 2 * 40
 
 
 def test_each_way_finds_what_it_has_stored_in_release_0_9_and_then_shares_it(tmp_path):
