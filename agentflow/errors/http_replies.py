@@ -1,13 +1,23 @@
 """Reads the status and the `Retry-After` header of the HTTP response that an exception reports.
 
-No HTTP library is imported. The errors of urllib and aiohttp have `headers` themselves, and those of requests, httpx and
-many clients have a `response` with them. An exception that was raised `from` such an error counts too.
+No HTTP library is imported. Their errors have these shapes:
+
+* urllib, aiohttp and most SDKs: a status, and perhaps `headers`, on the exception itself.
+* requests, httpx and their clients: a `response` with both. Elasticsearch calls it `meta`.
+* google-api-python-client: `resp`, a mapping of the headers that has a `status`.
+* google-api-core: an `HTTPStatus` as `code`, also for gRPC.
+* botocore: `response`, a dict with `ResponseMetadata`.
+* urllib3, when its `Retry` is used up: only a text with the status.
+
+An exception also reports the reply of its cause or context, and a group those of its members.
 """
 
 from __future__ import annotations
 
 import re
 import time
+from collections.abc import Mapping
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 MAX_RETRY_AFTER_SECS: Final = 3600.0
@@ -15,6 +25,22 @@ MAX_RETRY_AFTER_SECS: Final = 3600.0
 
 MAINTENANCE_SECS: Final = 300.0
 """A 503 with a longer `Retry-After` causes no pause. One site is down, and the function may call others, as a crawler does."""
+
+UNAVAILABLE_STATUSES: Final = frozenset({402, 429, 456, 502, 503, 521, 522, 523, 529})
+"""These say that a service is down, out of credit or overloaded. 456 is DeepL's, 529 Anthropic's, and 52x are Cloudflare's.
+
+500 and 504 are missing, because the content of one request can cause them.
+"""
+
+_AWS_THROTTLING: Final = re.compile(
+    r"Throttl|TooManyRequests|RequestLimitExceeded|ThroughputExceeded|SlowDown"
+)
+"""The error codes by which AWS refuses a caller, mostly with status 400."""
+
+_RETRIES_USED_UP: Final = re.compile(r"too many ([0-9]{3}) error responses")
+"""The message of `urllib3.exceptions.ResponseError`."""
+
+_STATUS_NAMES: Final = ("status_code", "status", "http_status", "http_status_code")
 
 _SECONDS: Final = re.compile(r"[0-9]+(\.[0-9]+)?")
 """RFC 9110 has only whole seconds, but some services send fractions."""
@@ -24,36 +50,52 @@ _KEPT: Final = "_agentflow_http_reply"
 
 
 class HttpReply(NamedTuple):
-    """What a service has answered. The status is 0 if it is unknown, and the wait None unless it calls for a pause."""
+    """What a service has answered. The status is 0 if it is unknown, and the wait None unless it calls for a pause.
+
+    The service `is_unavailable` if the reply says that it is down, out of credit or overloaded, or it refused the connection.
+    """
 
     status: int = 0
     retry_after_secs: float | None = None
+    is_unavailable: bool = False
 
 
 NO_REPLY: Final = HttpReply()
 
 
 def reply_of(error: BaseException) -> HttpReply:
-    """Return the reply that an exception or the nearest of its causes reports, or `NO_REPLY`.
+    """Return the reply that an exception or the nearest of its causes and contexts reports, or `NO_REPLY`.
 
     Examples
     --------
     >>> from urllib.error import HTTPError
     >>> with HTTPError("https://example.org", 429, "Too Many Requests", {"Retry-After": "3"}, None) as error:
     ...     reply_of(error)
-    HttpReply(status=429, retry_after_secs=3.0)
+    HttpReply(status=429, retry_after_secs=3.0, is_unavailable=True)
     """
-    seen: set[int] = set()
-    cause: BaseException | None = error
-    while cause is not None and id(cause) not in seen:
-        seen.add(id(cause))
-        if type(kept := vars(cause).get(_KEPT)) is tuple:
-            return HttpReply(*kept)
-        for response in (_attribute(cause, "response"), cause):
-            if (reply := _reply_in(response)) != NO_REPLY:
-                return reply
-        cause = cause.__cause__
-    return NO_REPLY
+    return _reply_in_chain(error, seen=set())
+
+
+def _reply_in_chain(error: BaseException | None, seen: set[int]) -> HttpReply:
+    found = NO_REPLY
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
+        reply = _own_reply(error)
+        if isinstance(error, BaseExceptionGroup):
+            replies = [reply, *(_reply_in_chain(member, seen) for member in error.exceptions)]
+            reply = max(replies, key=_gravity)
+        if found == NO_REPLY:
+            found = reply
+        elif reply.status == found.status and found.retry_after_secs is None:
+            found = max(found, reply, key=_gravity)  # an SDK may copy the status, but not the headers
+        error = error.__context__ if error.__cause__ is None else error.__cause__
+    return found
+
+
+def _gravity(reply: HttpReply) -> tuple[float, bool, bool]:
+    """Rank replies by how much they say about the service rather than about one request."""
+    wait = -1.0 if reply.retry_after_secs is None else reply.retry_after_secs
+    return wait, reply.is_unavailable, reply.status != 0
 
 
 def keep_reply(error: BaseException) -> None:
@@ -94,28 +136,68 @@ def _unix_time(date: str) -> float | None:
         return None
 
 
-def _reply_in(response: object) -> HttpReply:
-    if _attribute(response, "headers", missing=NO_REPLY) is NO_REPLY:
-        return NO_REPLY  # its `status` may be that of a command or a job
-    code = _attribute(response, "status_code") or _attribute(response, "status")
-    status = int(code) if isinstance(code, int) and 100 <= code <= 599 else 0
-    headers = _headers_of(response)
-    if "retry-after" not in headers:
-        return HttpReply(status)
-    secs = retry_after_secs(headers["retry-after"], headers.get("date", ""))
+def _own_reply(error: BaseException) -> HttpReply:
+    """Return the reply that an exception reports, apart from its chain and its members."""
+    if type(kept := vars(error).get(_KEPT)) is tuple:
+        return HttpReply(*kept)
+    if isinstance(error, ConnectionRefusedError):
+        return HttpReply(is_unavailable=True)
+    if type(error).__module__ == "urllib3.exceptions" and (found := _RETRIES_USED_UP.search(str(error))):
+        return _reply(int(found[1]), {})
+    response = _attribute(error, "response")
+    if isinstance(response, dict) and isinstance(response.get("ResponseMetadata"), dict):
+        return _reply_of_aws(response)
+    if isinstance(resp := _attribute(error, "resp"), Mapping):
+        return _reply(_status_of(resp), resp)
+    for owner in (response, _attribute(error, "meta"), error):
+        if (reply := _reply(_status_of(owner), _attribute(owner, "headers"))) != NO_REPLY:
+            return reply
+    return NO_REPLY
+
+
+def _reply_of_aws(response: dict[str, Any]) -> HttpReply:
+    metadata, details = response["ResponseMetadata"], response.get("Error")
+    status = metadata.get("HTTPStatusCode")
+    reply = _reply(status if isinstance(status, int) else 0, metadata.get("HTTPHeaders"))
+    is_throttled = isinstance(details, dict) and _AWS_THROTTLING.search(str(details.get("Code")))
+    return reply._replace(is_unavailable=True) if is_throttled else reply
+
+
+def _status_of(owner: object) -> int:
+    """Return the HTTP status of a response or an exception, or 0."""
+    has_headers = isinstance(owner, Mapping) or _attribute(owner, "headers") is not None
+    # Without headers, a lower number may be the exit status of a command.
+    lowest = 100 if has_headers else 400
+    for name in _STATUS_NAMES:
+        if isinstance(status := _attribute(owner, name), int) and lowest <= status <= 599:
+            return int(status)
+    # Databases have numeric codes too.
+    code = _attribute(owner, "code")
+    return int(code) if isinstance(code, HTTPStatus) else 0
+
+
+def _reply(status: int, headers: object) -> HttpReply:
+    by_name = _by_lower_name(headers)
+    secs = None
+    if "retry-after" in by_name:
+        secs = retry_after_secs(by_name["retry-after"], by_name.get("date", ""))
+    # With 413, the header is about the size of this request (RFC 9110, section 15.5.14).
+    is_asked_to_wait = secs is not None and status != HTTPStatus.REQUEST_ENTITY_TOO_LARGE
     is_maintenance = status == 503 and secs is not None and secs > MAINTENANCE_SECS
-    return HttpReply(status, None if is_maintenance else secs)
+    return HttpReply(
+        status, None if is_maintenance else secs, is_asked_to_wait or status in UNAVAILABLE_STATUSES
+    )
 
 
-def _headers_of(response: Any) -> dict[str, str]:
+def _by_lower_name(headers: Any) -> dict[str, str]:
     try:
-        return {name.lower(): str(value) for name, value in response.headers.items()}
+        return {name.lower(): str(value) for name, value in headers.items()}
     except Exception:  # they are None or no mapping, and the task's own error must still be reported
         return {}
 
 
-def _attribute(owner: object, name: str, missing: object = None) -> object:
+def _attribute(owner: object, name: str) -> object:
     try:
         return getattr(owner, name)
     except Exception:  # a property may raise anything, as that of urllib's error without a body does
-        return missing
+        return None

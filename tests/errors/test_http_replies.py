@@ -1,6 +1,8 @@
 """The status and `Retry-After` in the errors of HTTP libraries, here and after they have left their process."""
 
 import asyncio
+import contextlib
+import socket
 import threading
 import time
 import urllib.request
@@ -125,7 +127,7 @@ def test_other_errors_have_no_reply():
 def test_a_status_needs_no_header():
     error = OSError()
     error.response = SimpleNamespace(status_code=401, headers={})
-    assert reply_of(error) == (401, None)
+    assert reply_of(error) == (401, None, False)
 
 
 @pytest.mark.parametrize(
@@ -137,3 +139,148 @@ def test_not_yet_accepts_the_value_of_the_header(value, secs):
 
 def test_the_first_argument_of_not_yet_is_its_message():
     assert (str(af.NotYet("2024")), af.NotYet("2024").wait_secs) == ("2024", 10)
+
+
+# --- the clients of services ------------------------------------------------------------------------------
+
+
+@contextlib.contextmanager
+def serving(status, body="{}"):
+    class Service(BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers.get("Content-Length", 0)))
+            self.send_response_only(status)
+            self.send_header("Content-Length", str(len(body)))
+            self.send_header("Content-Type", "application/json")
+            if status == 429:
+                self.send_header("Retry-After", "0")
+            self.end_headers()
+            self.wfile.write(body.encode())
+
+        do_GET = do_POST
+
+    with HTTPServer(("127.0.0.1", 0), Service) as server:
+        thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+        thread.start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}/"
+        finally:
+            server.shutdown()
+            thread.join()
+
+
+def raised_by(get, url):
+    try:
+        get(url)
+    except Exception as error:
+        return error
+    raise AssertionError("the request has succeeded")
+
+
+def with_urllib3_retry(url):
+    import urllib3
+
+    with urllib3.PoolManager(retries=urllib3.Retry(1, status_forcelist=[429, 503])) as pool:
+        pool.request("GET", url)
+
+
+def with_requests_retry(url):
+    import requests
+    import urllib3
+
+    with requests.Session() as session:
+        session.trust_env = False
+        retry = urllib3.Retry(1, status_forcelist=[429, 503])
+        session.mount("http://", requests.adapters.HTTPAdapter(max_retries=retry))
+        session.get(url)
+
+
+def with_botocore(url):
+    import botocore.config
+    import botocore.session
+
+    config = botocore.config.Config(retries={"total_max_attempts": 1}, proxies={}, defaults_mode="legacy")
+    keys = {"aws_access_key_id": "id", "aws_secret_access_key": "key", "region_name": "us-east-1"}
+    client = botocore.session.Session().create_client("translate", endpoint_url=url, config=config, **keys)
+    with contextlib.closing(client):
+        client.translate_text(Text="a", SourceLanguageCode="en", TargetLanguageCode="de")
+
+
+def with_google_client(url):
+    import httplib2
+    from googleapiclient.http import HttpRequest
+
+    with contextlib.closing(httplib2.Http(proxy_info=None)) as http:
+        HttpRequest(http, lambda _, content: content, url).execute()
+
+
+def with_own_error(url):
+    try:
+        with_urllib(url)
+    except OSError as error:
+        error.close()
+        raise RuntimeError("the service has failed") from None
+
+
+def with_task_group(url):
+    async def bad_row():
+        raise ValueError("a bad row")
+
+    async def send():
+        results = await asyncio.gather(
+            bad_row(), asyncio.to_thread(with_own_error, url), return_exceptions=True
+        )
+        raise ExceptionGroup("some requests have failed", results)
+
+    asyncio.run(send())
+
+
+@pytest.mark.parametrize("status", [429, 503])
+@pytest.mark.parametrize(
+    ("get", "has_headers"),
+    [
+        (with_urllib3_retry, False),
+        (with_requests_retry, False),
+        (with_botocore, True),
+        (with_google_client, True),
+        (with_own_error, True),
+        (with_task_group, True),
+    ],
+)
+def test_an_outage_is_found_in_the_error_of_a_client(get, has_headers, status):
+    with serving(status) as url:
+        error = raised_by(get, url)
+    expected = (status, 0.0 if has_headers and status == 429 else None, True)
+    assert reply_of(error) == reply_of(unpack_exception(pack_exception(error))) == expected
+
+
+@pytest.mark.parametrize(
+    ("code", "is_unavailable"), [("ThrottlingException", True), ("ValidationException", False)]
+)
+def test_aws_throttles_with_status_400(code, is_unavailable):
+    with serving(400, f'{{"__type": "{code}"}}') as url:
+        assert reply_of(raised_by(with_botocore, url)) == (400, None, is_unavailable)
+
+
+def test_the_errors_of_google_cloud_have_their_status_without_a_response():
+    from google.api_core import exceptions
+
+    assert reply_of(exceptions.ResourceExhausted("quota")) == (429, None, True)
+    assert reply_of(exceptions.InvalidArgument("too long")) == (400, None, False)
+
+
+@pytest.mark.parametrize("get", [with_urllib, with_requests, with_httpx, with_aiohttp, with_botocore])
+def test_a_refused_connection_is_an_outage(get):
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # without listening, so that nobody else gets the port
+        error = raised_by(get, f"http://127.0.0.1:{closed.getsockname()[1]}/")
+    assert reply_of(error) == (0, None, True)
+
+
+def test_the_nearest_reply_counts_after_an_earlier_refusal():
+    with serving(429) as busy, serving(400) as strict:
+        try:
+            with_own_error(busy)
+        except RuntimeError:
+            error = raised_by(with_own_error, strict)
+    assert reply_of(error) == (400, None, False)
