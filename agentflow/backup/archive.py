@@ -252,6 +252,7 @@ def items_of(run: RunState) -> Iterator[Item]:
     for task, attempt in enumerate(run.value):
         if attempt >= 0 and task not in run.released:
             yield Item(f"results/{attempt}", ("value", attempt), is_irreplaceable=task in run.borrowed)
-    for row in run.history:
-        if row.state is AttemptState.FAILED:
-            yield Item(f"errors/{row.attempt}", ("error", row.attempt))
+    failed = (row for row in run.history if row.state is AttemptState.FAILED)
+    # The rows of a call share its exception.
+    for attempt in dict.fromkeys((row.error and row.error.shared_call) or row.attempt for row in failed):
+        yield Item(f"errors/{attempt}", ("error", attempt))

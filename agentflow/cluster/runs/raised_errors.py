@@ -23,7 +23,7 @@ def stored_error(run: RunProgress, at: int) -> BaseException | None:
     if (failure := run.errors.get(at)) is None:
         return None
     try:
-        error: BaseException = run.backend.calls.objects.get(("error", failure.attempt)).error
+        error: BaseException = run.backend.calls.objects.get(("error", failure.stored_under)).error
     except errors.ObjectLost:
         return None
     return error

@@ -26,8 +26,8 @@ from agentflow.runtime.loops import current_agent
 _UNKNOWN_FAILURE: Final = TaskFailure(-1, "", ErrorReport("TaskFailed", "no reason was given"))
 
 _MAY_BE_OF_BATCH: Final = (
-    "A neighbouring item has the same error. With batch_size=, the items of a call can fail together, so this one may not "
-    "be the cause."
+    "Other items have the same error. With batch_size=, the items of a call can fail together, so this one may not be the "
+    "cause."
 )
 
 
@@ -61,6 +61,7 @@ class TaskErrors:
         self._first_item = first_item
         self._root_of = root_of
         self._descriptions = Descriptions(run)
+        self._latest_shared: tuple[AttemptId, Raised | None] = (0, None)
 
     def of_skipped(self, at: int) -> AgentflowError:
         """Return the error of a task that never ran."""
@@ -97,7 +98,7 @@ class TaskErrors:
 
         run = self._run
         failure = run.errors.get(at) or _UNKNOWN_FAILURE
-        report, raised = failure.report, self._source.error_of(failure.attempt)
+        report, raised = failure.report, self._raised_in(failure)
         cause = error_from_report(report) if raised is None else raised.error
         # The message leaves out the attempt id: ids count across all runs, and would be mistaken for a retry count.
         where = f" on {failure.worker}" if failure.attempt >= 0 else ""
@@ -137,11 +138,23 @@ class TaskErrors:
         error.__cause__ = cause
         return error
 
+    def _raised_in(self, failure: TaskFailure) -> Raised | None:
+        """Return a stored exception. The rows of a call read theirs once, since it may hold all their items."""
+        if not failure.report.shared_call:
+            return self._source.error_of(failure.attempt)
+        attempt, raised = self._latest_shared
+        if attempt != failure.stored_under:
+            raised = self._source.error_of(failure.stored_under)
+            self._latest_shared = failure.stored_under, raised
+        return raised
+
     def _may_be_of_batch(self, at: int) -> bool:
         """Return whether a row may have failed together with others. Only the masters know which shared its call."""
         run = self._run
         if at not in run.errors or ParsedId(run.ids[at]).stem not in batch_sizes_in(run.flow):
             return False
+        if run.errors[at].report.shared_call:
+            return True
         neighbours = filter(None, map(run.errors.get, (at - 1, at + 1)))
         return reason_of(run.errors[at]) in map(reason_of, neighbours)
 

@@ -36,6 +36,6 @@ Other modules: `rules` (the scheduler's constants), `ranges` (the records of a m
 `attempts` (the running ones), `priorities` (changing them during a run), `graph` (dependents and ranks),
 `added_tasks` (tasks added during a run), `partial_maps` (reading those of a map that has a failed one),
 `retry` (rerunning settled tasks), `lineage` (what must rerun with them),
-`retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart), `snapshot` (serialization)
-and `prefetch` (only for replaying logs of disk format 1).
+`retention` (releasing values), `ticks` (scheduled runs), `identity` (telling histories apart), `snapshot` (serialization),
+`prefetch` (only for replaying logs of disk format 1) and `blind_halving` (likewise for format 10).
 """

@@ -10,16 +10,16 @@ one, as other tasks produce their items, wait there until they fill a batch. For
 
 from __future__ import annotations
 
-from itertools import chain
 from typing import Final
 
 from agentflow.core.control.added_tasks import origin_of
+from agentflow.core.control.commands import Joint
 from agentflow.core.control.queue.demand import Demand
+from agentflow.core.control.queue.filling import queued_rows
 from agentflow.core.control.queue.heads import Head
 from agentflow.core.control.queue.lanes import Ticket
-from agentflow.core.control.runs import RunState, StateCode
+from agentflow.core.control.runs import RunState, StateCode, change_options
 from agentflow.core.control.tables import Tables
-from agentflow.ids import AttemptId, RunId
 
 MAX_FILLING: Final = 8
 """Rows stop waiting when they would fill so many batches, although of different runs. That bounds the cost of the check."""
@@ -44,10 +44,10 @@ def serve_rows(tables: Tables, head: Head) -> list[Ticket]:
 
 
 def _may_share_call(run: RunState, first: int, task: int) -> bool:
-    return _are_of_one_map(run, first, task) and run.half_of.get(first) == run.half_of.get(task)
+    return are_of_one_map(run, first, task) and run.half_of.get(first) == run.half_of.get(task)
 
 
-def _are_of_one_map(run: RunState, first: int, task: int) -> bool:
+def are_of_one_map(run: RunState, first: int, task: int) -> bool:
     """Return whether two tasks have the same function, options and constant arguments."""
     if run.option_of[first] != run.option_of[task] and run.option(first) != run.option(task):
         return False
@@ -63,22 +63,31 @@ def waits_for_rows(tables: Tables, demand: Demand) -> bool:
     lanes = tables.queue.lanes_of_map(joint)
     if sum(lane.size for lane in lanes) >= joint.size * MAX_FILLING:
         return False
-    by_map: dict[tuple[RunId, tuple[int, AttemptId]], list[int]] = {}
-    for ticket in chain.from_iterable(lane.tickets_with_tasks() for lane in lanes):
-        rows = by_map.setdefault((ticket.run.id, origin_of(ticket.run, ticket.task)), [])
-        rows.append(ticket.task)
-        # Other rows never join a half, and those that are aside may wait for it.
-        if len(rows) == joint.size or ticket.task in ticket.run.half_of:
-            return False
+    by_map = queued_rows(lanes)
+    # Other rows never join a half, and those that are aside may wait for it.
+    if any(rows.count >= joint.size or rows.has_half for rows in by_map.values()):
+        return False
     # Several runs may use these lanes, and the missing rows of one may wait for the last rows of another. The lowest row
     # stands for a map, since the order of the lanes differs between masters that have loaded a snapshot and others.
     return all(
-        pending_row(tables.runs[run_id], min(rows)) is not None for (run_id, _), rows in by_map.items()
+        pending_row(tables.runs[run_id], rows.lowest) is not None for (run_id, _), rows in by_map.items()
     )
 
 
 def pending_row(run: RunState, task: int) -> int | None:
     """Return a row of the same map that waits for its dependencies, if there is one."""
-    # The rows of a map are adjacent, so only the nearest pending task on each side can tell.
-    nearest = run.state.find(StateCode.PENDING, task), run.state.rfind(StateCode.PENDING, 0, task)
-    return next((other for other in nearest if other >= 0 and _are_of_one_map(run, task, other)), None)
+    return row_in_state(run, task, StateCode.PENDING)
+
+
+def row_in_state(run: RunState, task: int, state: StateCode) -> int | None:
+    """Return a row of the same map that has a state, if there is one."""
+    # The rows of a map are adjacent, so only the nearest such task on each side can tell.
+    nearest = run.state.find(state, task), run.state.rfind(state, 0, task)
+    return next((other for other in nearest if other >= 0 and are_of_one_map(run, task, other)), None)
+
+
+def keep_alone(run: RunState, task: int) -> None:
+    """Give a row that has failed by itself a call of its own from now on, so that it does not fail the others."""
+    joint = run.option(task).joint
+    if joint is not None and joint.size > 1:
+        change_options(run, task, joint=Joint(joint.map, size=1))

@@ -3,6 +3,8 @@
 Invariant: a task fails because of a worker's death only if it ran there alone. A task that was running on
 two workers when they died is a suspect. Suspects take turns running alone on a worker, so the next crash
 identifies the cause. A batch that is lost twice makes many brief suspects, so each test begins when the last one ends.
+
+The rows of a call with `batch_size=` become suspects only once `halving` has left them alone, and fail together at its bound.
 """
 
 from __future__ import annotations
@@ -42,6 +44,11 @@ def poison_message(task: TaskId, losses: int, worker: NodeId, reason: str) -> st
         "call that holds the interpreter lock (GIL) does that. Use executor='processes' (`agentflow worker --executor "
         "processes`), or at a home allow more time with health=af.HealthCheckConfig(offline_after_secs=...)"
     )
+
+
+def lost_batch_message(worker: NodeId, reason: str) -> str:
+    """Return the error message for a row whose call was lost repeatedly, like `poison_message`."""
+    return f"several {_DIED} the call of its batch, the last one {worker} ({reason})"
 
 
 def enqueue_or_isolate(tables: Tables, run: RunState, task: int) -> None:

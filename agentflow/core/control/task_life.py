@@ -26,6 +26,7 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskKind,
 )
+from agentflow.core.control.joint_batches import keep_alone
 from agentflow.core.control.limits.lending import reclaim_slots
 from agentflow.core.control.limits.rates import STALE_SECS
 from agentflow.core.control.limits.sharing import share_with_fewer
@@ -114,6 +115,11 @@ def finish_attempt(tables: Tables, completion: Completion) -> None:
         _discard_outcome(tables, completion)
     elif completion.settlement is Settlement.COMPLETED:
         _complete(tables, completion)
+    elif completion.has_failed_alone:
+        live = _detach(tables, completion.attempt)
+        live.run.tries[live.task] -= 1
+        keep_alone(live.run, live.task)
+        requeue(tables, live.run, live.task)
     elif completion.settlement is Settlement.RETURNED:
         _requeue_unstarted(tables, completion.attempt)
     elif completion.settlement is Settlement.DECLINED:
@@ -286,14 +292,17 @@ def _retry_or_fail(tables: Tables, live: Live, error: ErrorReport | None) -> Non
     options = run.option(task)
     has_retry = failures <= options.retries and (error is None or error.retry)
     joint_batch = live.batch if options.joint else 0
-    may_be_halved = bool(joint_batch) and error is not None and not error.is_of_whole_call
+    may_blame_row = options.joint is not None and error is not None and _may_blame_row(run, error)
+    may_be_halved = may_blame_row and bool(joint_batch)
     if not (has_retry or may_be_halved):
+        if may_blame_row and run.rules.bounds_halving:
+            keep_alone(run, task)
         fail(tables, run, task, error)
         return
     if options.function and error is not None and error.retry_after_secs:
-        tables.pause(options.function, error.retry_after_secs, error.http_status)
+        tables.pause(run, options.function, error.retry_after_secs, error.http_status)
     if error is not None and may_be_halved and (task in run.half_of or not has_retry):
-        _set_aside(tables, live, error)
+        set_aside(tables, live, error)
         return
     # The rows of a call get the same jitter, so that they return together.
     delay = backoff_secs(run, task, failures, jitter_key=joint_batch or None)
@@ -303,13 +312,18 @@ def _retry_or_fail(tables: Tables, live: Live, error: ErrorReport | None) -> Non
     tables.postpone(run, task, delay)
 
 
-def _set_aside(tables: Tables, live: Live, error: ErrorReport) -> None:
+def _may_blame_row(run: RunState, error: ErrorReport) -> bool:
+    return not error.is_of_whole_call or (error.may_be_of_row and run.rules.bounds_halving)
+
+
+def set_aside(tables: Tables, live: Live, error: ErrorReport) -> None:
     """Leave a row of a failed joint batch to `halving`."""
     run, task = live.run, live.task
     run.move(task, StateCode.RETRYING)
     halving = run.halvings.setdefault(run.function(task), Halving())
     halving.aside.setdefault(live.batch, []).append(FailedRow(task, live.ticket_number, error))
-    halving.latest.pop(task, None)
+    if not run.rules.bounds_halving:
+        halving.latest.pop(task, None)
     tables.runs_with_rows_aside.add(run.id)
 
 

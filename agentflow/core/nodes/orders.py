@@ -110,7 +110,8 @@ def _error_of(run: RunState, task: int) -> tuple[AttemptId, ErrorReport]:
     if report is None:  # the cause was cancelled, or is being retried
         return -1, ErrorReport("UpstreamFailed", f"{run.ids[cause]!r} has no result")
     # An order may have thousands of these, and the store has the whole exception.
-    return run.last_attempt(cause), ErrorReport(report.type, shorten(report.message, _MESSAGE_CHARS))
+    attempt = report.shared_call or run.last_attempt(cause)
+    return attempt, ErrorReport(report.type, shorten(report.message, _MESSAGE_CHARS))
 
 
 def _plain_orders(

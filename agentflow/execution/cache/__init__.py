@@ -30,6 +30,7 @@ An entry may vanish at any time. Its value then counts as lost, and is recompute
 `program_position` finds that something else may have chosen it.
 `survey.CodeWatch` keeps out those of a call that changed a global, and `unstored` warns of a function whose results stay out.
 `lost_writes` keeps those of a call that changed a copy from calls on threads.
+`failed_rows` keeps a row that fails by itself out of later batches.
 `reasons` says which reasons for that need a warning.
 `outdated` compares a workflow with the entries, to say why a task would run. `agentflow.cluster.submitting.start_over` says that
 unasked when a slow map repeats most of its tasks.

@@ -24,6 +24,7 @@ from agentflow.errors import ObjectLost
 from agentflow.execution.cache import lookup, reasons
 from agentflow.execution.cache.ambient import ambient_mismatch, is_untouched
 from agentflow.execution.cache.entry_files import Entry
+from agentflow.execution.cache.failed_rows import failed_among, has_failed_rows, note_failed_row
 from agentflow.execution.cache.far_writes import Written
 from agentflow.execution.cache.folder import record_of_written
 from agentflow.execution.cache.key_forms import counted_item, is_counted
@@ -182,6 +183,12 @@ class Serving:
         keys.late_keys.difference_update(hits)  # the user may yet retry a task that has completed
         return found | {attempt: hits[key] for attempt, key in wanted.items() if key in hits}
 
+    def failed_rows(self) -> list[AttemptId]:
+        """Return the rows of a joint batch that have failed by themselves in an earlier run."""
+        if not has_failed_rows(self._keys, self._calls[0].function):
+            return []
+        return failed_among(self._keys, self.keys())
+
     def find_result_of(self, attempt: AttemptId) -> CachedValue | None:
         """Return the value that an earlier attempt at the first task had, if the cache has that very value."""
         if self._kinds[0] not in CALLS:
@@ -332,6 +339,11 @@ class Serving:
         if call.digest and id(call.reaches) not in self._lost_writes:
             self._lost_writes.add(id(call.reaches))
             write_notes(self._keys, notes_of_lost_write(call.function, call.checksums(()).parts))
+
+    def note_failed_row(self) -> None:
+        """Note in the cache that the only order, a row of a map with `batch_size=`, has failed."""
+        if key := self._key(0):
+            note_failed_row(self._keys, self._calls[0].function, key)
 
     def withdraw(self, pending: PendingEntries) -> None:
         """Take back the entries of `record_all`, because the attempts failed after all."""

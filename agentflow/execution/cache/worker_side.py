@@ -152,6 +152,18 @@ class CacheOfWorker(WorkerCache):
     def note_lost_write(self, order: Order, table: CallTable) -> None:
         Serving(self._objects, rows_in([order]), table).note_lost_write(0)
 
+    def note_failed_row(self, order: Order, table: CallTable) -> None:
+        with contextlib.suppress(
+            AgentflowError
+        ):  # the store has failed, but the row's own error must be reported
+            Serving(self._objects, [order], table).note_failed_row()
+
+    def failed_rows(self, rows: Sequence[Order], table: CallTable) -> list[AttemptId]:
+        try:
+            return Serving(self._objects, rows, table).failed_rows()
+        except AgentflowError:  # as in `_look_up`
+            return []
+
     def extend(self, order: Order, parent: CallTable, flow: Workflow, table: CallTable) -> None:
         if parent.hints:  # the code of the task that has returned it reaches that of its tasks
             table.hints = RunHints(hints_at(parent, order.call))

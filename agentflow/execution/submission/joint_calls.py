@@ -10,11 +10,15 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from http import HTTPStatus
 from numbers import Number
 from types import CoroutineType
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from agentflow._util.text import a_kind, plural
+from agentflow.core.control.commands import ErrorReport
 from agentflow.core.scheduling import Workflow
 from agentflow.core.scheduling.batch_sizes import BATCH_SIZE
 from agentflow.errors import InvalidConfig, TaskSkipped
@@ -22,8 +26,8 @@ from agentflow.errors.http_replies import reply_of
 from agentflow.execution.reach.wrappers import Wrapper
 from agentflow.introspection.lookup import is_a
 
-REFUSING_STATUSES: Final = (401, 403, 429)
-"""With these a service refuses its caller, whatever the items are."""
+_WRONG_COUNT: Final = "_agentflow_wrong_count"
+"""The attribute in which the error for too few or too many results has their number."""
 
 _ONE_FOR_EACH: Final = (
     "with batch_size=, a function must return one result for each item: a list, or an array, Series or DataFrame with "
@@ -84,7 +88,9 @@ class JointCall(Wrapper):
             raise self._refusal(f"returned {kind} for {plural(len(items), 'item')}; {_ONE_FOR_EACH}")
         if len(results) != len(items):
             counts = f"{plural(len(results), 'result')} for {plural(len(items), 'item')}"
-            raise self._refusal(f"returned {counts}; {_ONE_FOR_EACH}")
+            refusal = self._refusal(f"returned {counts}; {_ONE_FOR_EACH}")
+            vars(refusal)[_WRONG_COUNT] = len(results)
+            raise refusal
         if is_a(returned, "pandas", "Series", "DataFrame"):
             labels = list(map(self.fn.label_of, items)) if isinstance(self.fn, Wrapper) else items
             if _is_reordered(returned.index.tolist(), labels):
@@ -122,6 +128,8 @@ def rows_of(returned: Any) -> list[Any] | None:
         return list(returned.iter_rows(named=True))
     if hasattr(returned, "to_pylist"):  # the arrays and tables of Arrow
         return list(returned.to_pylist())
+    if _is_sparse(returned):
+        return list(returned.tocsr())  # most other formats cannot be indexed
     dimensions = len(getattr(returned, "shape", ()))
     if not dimensions:
         return None
@@ -131,6 +139,10 @@ def rows_of(returned: Any) -> list[Any] | None:
     if dimensions > 1 and is_a(returned, "numpy", "ndarray"):
         return [row.copy() for row in returned]
     return list(returned)
+
+
+def _is_sparse(value: Any) -> bool:
+    return is_a(value, "scipy.sparse", "spmatrix", "sparray")
 
 
 def _is_tuple_of_columns(returned: Any, count: int) -> bool:
@@ -174,10 +186,27 @@ def _may_be_label(item: Any) -> bool:
 
 
 def is_of_whole_call(error: BaseException) -> bool:
-    """Return whether an error of a joint call would be no reason to halve it."""
-    # A function that returns one mean would pass with one item.
+    """Return whether an error of a joint call is by itself no reason to halve it; see `with_blame`."""
     is_wrong_form = isinstance(error, InvalidConfig) and getattr(error, "field", None) == BATCH_SIZE
-    return is_wrong_form or reply_of(error).status in REFUSING_STATUSES
+    reply = reply_of(error)
+    return (
+        is_wrong_form
+        or reply.is_unavailable
+        or reply.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+    )
+
+
+def with_blame(report: ErrorReport, error: BaseException) -> ErrorReport:
+    """Add to the report of a joint call what decides whether it is halved."""
+    reply, wrong_count = reply_of(error), vars(error).get(_WRONG_COUNT)
+    # A service answers 403 to a wrong key, but also to a text that it has flagged. A model may leave out one answer.
+    is_forbidden = reply.status == HTTPStatus.FORBIDDEN and not reply.is_unavailable
+    return replace(
+        report,
+        is_of_whole_call=is_of_whole_call(error),
+        may_be_of_row=is_forbidden or wrong_count is not None,
+        wrong_count=wrong_count,
+    )
 
 
 def items_and_constants(call: functools.partial[Any]) -> tuple[Any, ...]:

@@ -94,6 +94,12 @@ class WorkerCache(Protocol):
     def note_lost_write(self, order: Order, table: CallTable) -> None:
         """Note that a failed call has changed its copies of the program's variables."""
 
+    def note_failed_row(self, order: Order, table: CallTable) -> None:
+        """Note that a row of a map with `batch_size=` has failed in a call of its own."""
+
+    def failed_rows(self, rows: Sequence[Order], table: CallTable) -> list[AttemptId]:
+        """Return the attempts of the rows that have such a note."""
+
     def extend(self, order: Order, parent: CallTable, flow: Workflow, table: CallTable) -> None:
         """Give the table of a workflow that an order has returned the cache of its run."""
 

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import math
 from collections.abc import Callable, Sequence
 from itertools import compress
 from operator import sub
@@ -43,7 +44,7 @@ from agentflow.errors import (
 )
 from agentflow.errors.text_secrets import shorten
 from agentflow.execution.submission.compile import CallTable, compile_growth, is_worth_retrying
-from agentflow.execution.submission.joint_calls import is_of_whole_call
+from agentflow.execution.submission.joint_calls import with_blame
 from agentflow.execution.worker.cached_results import CachedResult
 from agentflow.execution.worker.caching import Findings, Observed, PendingWrites
 from agentflow.execution.worker.call_arguments import InputsLost
@@ -160,6 +161,7 @@ class Completer:
         if isinstance(error, OrderReturned):
             return Completion(order.attempt, Settlement.RETURNED, outcome.started, outcome.finished)
         if isinstance(error, CallTimedOut):
+            self._note_failed_row(order)
             return Completion(order.attempt, Settlement.TIMED_OUT, outcome.started, outcome.finished)
         if isinstance(error, BatchLost):
             report = ErrorReport(BATCH_LOST, sendable(shorten(str(error), MAX_CAUSE_CHARS)))
@@ -186,8 +188,12 @@ class Completer:
     ) -> Completion:
         """Store the exception of a task that has failed, for `result()` to raise."""
         report = report_of(error, retry=self._worth_retrying(order, error))
-        if order.rows and is_of_whole_call(error):
-            report = msgspec.structs.replace(report, is_of_whole_call=True)
+        if order.is_joint:
+            report = with_blame(report, error)
+        if order.rows:
+            report = msgspec.structs.replace(report, shared_call=order.attempt)
+        if report.may_be_of_row or not report.is_of_whole_call:
+            self._note_failed_row(order)
         if any(warning.classes == CHANGED_COPY for warning in outcome.warnings):
             self._note_lost_write(order)
         size = 0
@@ -209,24 +215,32 @@ class Completer:
 
     def _note_lost_write(self, order: Order) -> None:
         """Tell the cache of a write that was noticed after a failed call. Earlier calls of its batch may have made it."""
+        if (table := self._table_with_cache(order)) is not None:
+            self._tables.cache.note_lost_write(order, table)
+
+    def _note_failed_row(self, order: Order) -> None:
+        """Tell the cache if a row of a map with `batch_size=` has failed by itself, so that later runs keep it alone."""
+        if order.is_joint and not order.rows and (table := self._table_with_cache(order)) is not None:
+            self._tables.cache.note_failed_row(order, table)
+
+    def _table_with_cache(self, order: Order) -> CallTable | None:
         try:
             table = self._tables.get(order)
         except (ObjectLost, Unpicklable, StoreUnavailable):  # then no result of the batch is stored either
-            return
-        if table.cache is not None:
-            self._tables.cache.note_lost_write(order, table)
+            return None
+        return None if table.cache is None else table
 
     def _store_error(self, order: Order, error: BaseException) -> int:
-        """Store an exception for each row of a call, and return the bytes that one row takes."""
-        rows = rows_in([order])
+        """Store an exception once for all rows of a call, and return each row's share of its bytes."""
         if self._is_store_shared:  # its readers are other processes, which cannot get the variables
             raised = without_frames(error)
-            size = None  # each row gets a file, which the store measures
+            size = None  # it gets a file, which the store measures
         else:
             raised = self._latest_failure.record(order, error)
-            size = error_bytes(error) // len(rows)
+            size = error_bytes(error)
         # Stored without a copy, since readers only raise it.
-        return max(self._objects.put(("error", row.attempt), StoredValue(raised), size) for row in rows)
+        stored_bytes = self._objects.put(("error", order.attempt), StoredValue(raised), size)
+        return math.ceil(stored_bytes / len(rows_in([order])))
 
     def _worth_retrying(self, order: Order, error: BaseException) -> bool:
         if isinstance(error, StoreUnavailable):

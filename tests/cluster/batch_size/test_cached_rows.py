@@ -77,6 +77,31 @@ def test_the_rows_between_hits_fill_their_batches(book, cluster, names):
     assert book.calls() == ["bdfh", "jl"]
 
 
+@pytest.mark.parametrize("form", [FORMS["map"], FORMS["over a task"]], ids=["map", "over a task"])
+def test_a_row_that_has_failed_alone_stays_out_of_the_batches_of_later_runs(book, cluster, form):
+    def calls_for(texts):
+        with pytest.raises(af.TaskFailed):
+            form(cluster, book.restart(SOURCE)["picky"], list(texts), 8)
+        for run in cluster.runs.values():
+            run.wait()
+        return book.calls()
+
+    calls_for("abcd")
+    assert calls_for("xabcdyz") == ["c", "xyz"]
+
+
+def test_that_holds_after_an_accepted_edit_but_not_after_clearing(book, cluster, names):
+    cluster.map(names["picky"], list("abcd"), batch_size=8).wait()
+    edited = book.restart(SOURCE.replace("[1 / (each", "[2 / (each"))["picky"]
+    cluster.cache.accept_edit(edited)
+    book.calls()
+    cluster.map(edited, list("abcdxy"), batch_size=8).wait()
+    assert book.calls() == ["c", "xy"]
+    cluster.cache.clear(edited)
+    cluster.map(edited, list("cd"), batch_size=8).wait()
+    assert book.calls() == ["c", "cd", "d"]
+
+
 def test_a_removed_row_of_a_frame_outdates_no_other(book, cluster, names):
     df = pd.DataFrame({"text": list("abcde"), "count": range(5)})
     cluster.apply(names["by_frame"], df, axis=1, batch_size=2).wait()

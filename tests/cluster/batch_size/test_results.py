@@ -52,6 +52,16 @@ def test_the_row_of_an_array_owns_its_memory(sim):
     assert all(row.base is None or row.base.size == 3 for row in rows)
 
 
+@pytest.mark.parametrize("kind", ["matrix", "array"])
+@pytest.mark.parametrize("layout", ["bsr", "coo", "csc", "csr", "dia", "dok", "lil"])
+def test_each_item_gets_its_row_of_any_sparse_format(sim, layout, kind):
+    from scipy import sparse
+
+    convert = getattr(sparse, f"{layout}_{kind}")
+    rows = sim.map(lambda items: convert(np.outer(items, [1, 0, 2])), ITEMS, batch_size=2).result()
+    assert [row.toarray().ravel().tolist() for row in rows] == [[item, 0, 2 * item] for item in ITEMS]
+
+
 def test_the_row_of_a_frame_keeps_its_integers(sim):
     rows = sim.map(
         lambda items: pd.DataFrame({"id": items, "score": 0.5}), [2**53 + 1, 1], batch_size=2
@@ -134,8 +144,8 @@ def test_halving_stops_while_no_call_has_succeeded(sim, calls):
     assert (len(failed_items(run)), len(calls)) == (320, 10 + 32)
 
 
-@pytest.mark.parametrize("status", [401, 403, 429])
-def test_a_refusal_of_the_caller_is_never_halved(sim, calls, status):
+@pytest.mark.parametrize("status", [401, 403, 429, 503])
+def test_a_refusal_of_every_call_is_never_halved(sim, calls, status):
     def refused(items):
         raise refusal(status)
 
@@ -166,17 +176,20 @@ def test_a_retry_after_pauses_all_batches(sim, calls):
     assert list(map(len, calls)) == [4, 4, 4]
 
 
-def test_the_halves_of_a_batch_without_retries_obey_its_retry_after(sim, calls):
-    def unavailable_once(items):
-        if len(calls) == 1:
-            raise refusal(503, **{"Retry-After": "60"})
+def test_the_pause_of_a_cancelled_run_does_not_hold_the_next_one(sim):
+    def translate(items, key):
+        if key == "trial":
+            raise refusal(429, **{"Retry-After": "3600"})
         return items
 
-    run = sim.map(counted(unavailable_once, calls), range(4), batch_size=4)
-    sim.run_for(50)
-    assert len(calls) == 1
-    assert run.result() == list(range(4))
-    assert "Retry-After" in run.explain()
+    first = sim.map(translate, ITEMS, key="trial", batch_size=5, retries=1)
+    sim.run_for(10)
+    second = sim.map(translate, ITEMS, key="paid", batch_size=5)
+    sim.run_for(10)
+    assert f"cancel {first.id!r}" in second.explain("translate[0]")
+    first.cancel()
+    sim.run_for(10)
+    assert second.done
 
 
 def test_batches_that_fail_without_retries_get_no_warning_about_retries(sim, calls, caplog):

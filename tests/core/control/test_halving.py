@@ -25,17 +25,20 @@ from agentflow.core.control.commands import (
     ErrorReport,
     ForgetRun,
     Overdue,
+    RegisterWorker,
     RetryRun,
     Settlement,
+    WorkerLost,
 )
+from agentflow.core.control.poison import is_about_deaths
 from agentflow.core.control.rules import RULES
-from agentflow.execution.submission.joint_calls import JointCall, is_of_whole_call
+from agentflow.execution.submission.joint_calls import JointCall, with_blame
 
-MOST_BLIND_CALLS = 2 * RULES.blind_halvings
+MOST_BLIND_CALLS = RULES.failed_halves
 
 
 def reported(error):
-    return ErrorReport(type(error).__name__, str(error), is_of_whole_call=is_of_whole_call(error))
+    return with_blame(ErrorReport(type(error).__name__, str(error)), error)
 
 
 def http_error(status):
@@ -69,21 +72,73 @@ def test_a_batch_that_times_out_is_halved(bench):
     assert play(bench) == [[0, 1], [2, 3]]
 
 
-@pytest.mark.parametrize(("status", "calls"), [(401, 2), (403, 2), (429, 2), (400, 7), (500, 7)])
-def test_a_refusal_of_the_caller_is_retried_but_never_halved(bench, status, calls):
+@pytest.mark.parametrize(
+    ("status", "calls"),
+    [*((each, 2) for each in (401, 402, 403, 429, 502, 503, 529)), (400, 7), (500, 7), (504, 7)],
+)
+def test_an_outage_or_a_refusal_of_the_caller_is_retried_but_never_halved(bench, status, calls):
     bench.workers()
     run = submit_map(bench, 4, 4, retries=1)
     assert len(play(bench, bad=[0], error=reported(http_error(status)))) == calls
     assert failed(run) == ([0, 1, 2, 3] if calls == 2 else [0])
 
 
-def test_a_wrong_length_is_never_halved(bench):
+def wrong_length(count):
     with pytest.raises(af.InvalidConfig) as raised:
-        JointCall(lambda rows: [sum(rows)], is_for_one_task=False)([1, 2])
+        JointCall(lambda rows: [0] * count, is_for_one_task=False)(list(range(99)))
+    return reported(raised.value)
+
+
+DOUBTFUL = pytest.mark.parametrize(
+    "error", [wrong_length(7), reported(http_error(403))], ids=["length", "403"]
+)
+
+
+@DOUBTFUL
+@pytest.mark.parametrize("bad", [0, 9, 19])
+@pytest.mark.parametrize("slots", [1, 8])
+def test_a_403_or_a_wrong_length_is_halved_if_another_batch_succeeds_before_or_after(
+    bench, error, bad, slots
+):
+    bench.workers(slots=slots)
+    run = submit_map(bench, 20, 8)
+    play(bench, bad=[bad], error=error)
+    assert failed(run) == [bad]
+
+
+@DOUBTFUL
+def test_they_are_not_halved_if_only_a_single_row_has_succeeded(bench, error):
     bench.workers()
-    run = submit_map(bench, 4, 4)
-    assert play(bench, bad=[0], error=reported(raised.value)) == [[0, 1, 2, 3]]
-    assert failed(run) == [0, 1, 2, 3]
+    run = submit_map(bench, 17, 8)
+    assert len(play(bench, bad=range(16), error=error)) == 3
+    assert failed(run) == list(range(16))
+
+
+def test_a_short_batch_that_happens_to_fit_a_constant_length_is_no_reason_to_halve(bench):
+    bench.workers()
+    submit_map(bench, 18, 8)
+    assert len(play(bench, bad=range(16), error=wrong_length(2))) == 3
+
+
+@DOUBTFUL
+@pytest.mark.parametrize(("hits", "failures"), [(8, 1), (1, 8)])
+def test_a_batch_of_cached_rows_counts_as_another_batch_that_has_succeeded(bench, error, hits, failures):
+    bench.workers()
+    flow = af.Workflow("rows")
+    flow.map(embed, range(8 + hits), id="row", batch_size=8)
+    run = submit(bench, flow, hits=[f"row[{8 + each}]" for each in range(hits)])
+    play(bench, bad=[3], error=error)
+    assert len(failed(run)) == failures
+
+
+@DOUBTFUL
+def test_a_function_that_never_succeeds_fails_rows_long_before_the_end_of_its_map(bench, error):
+    bench.workers(slots=1)
+    run = submit_map(bench, 200, 2)
+    for _ in range(RULES.failed_halves):
+        [call] = take_calls(bench)
+        fail(bench, call, error)
+    assert len(failed(run)) == 2 * RULES.failed_halves
 
 
 @pytest.mark.parametrize("slots", [1, 8])
@@ -115,14 +170,52 @@ def test_a_retry_of_the_run_may_halve_as_often_again(bench):
     run = submit_map(bench, 32, 8)
     play(bench, bad=range(32))
     bench.client(RetryRun(run.id))
-    assert play(bench, bad=[5])[0] == list(range(8))
-    assert failed(run) == [5]
+    play(bench, bad=[13])
+    assert failed(run) == [13]
+
+
+def test_rows_that_have_failed_alone_stay_alone_in_a_retry(bench):
+    bench.workers()
+    run = submit_map(bench, 12, 4)
+    play(bench, bad=[1, 6])
+    bench.client(RetryRun(run.id, everything=True))
+    assert sorted(play(bench, bad=[1, 6])) == [[0, 2, 3, 4], [1], [5, 7, 8, 9], [6], [10, 11]]
+
+
+def lose_worker(bench, epoch):
+    bench.apply(WorkerLost("worker-1", epoch))
+    bench.apply(RegisterWorker("worker-1", epoch + 1, slots=1))
+
+
+def test_a_batch_that_is_lost_twice_is_halved(bench):
+    bench.workers(slots=1)
+    submit_map(bench, 8, 8)
+    for epoch in (1, 2):
+        assert list(map(items_of, take_calls(bench))) == [list(range(8))]
+        lose_worker(bench, epoch)
+    assert play(bench) == [[0, 1, 2, 3], [4, 5, 6, 7]]
+
+
+@pytest.mark.parametrize("bad", [[5], range(40)])
+def test_rows_that_kill_their_workers_fail_after_a_bounded_number_of_deaths(bench, bad):
+    bench.workers(slots=1)
+    run, deaths = submit_map(bench, 40, 40), 0
+    while not run.done:
+        [call] = take_calls(bench)
+        if set(items_of(call)).isdisjoint(bad):
+            complete(bench, call)
+        else:
+            deaths += 1
+            lose_worker(bench, deaths)
+    assert failed(run) == list(bad)
+    assert all(is_about_deaths(error.message) for error in run.errors.values())
+    assert deaths <= (8 if len(bad) == 1 else 2 + 2 * RULES.failed_halves)
 
 
 @pytest.mark.parametrize("slots", [1, 32])
 def test_every_bad_row_stands_alone_even_if_all_batches_have_some(bench, slots):
     bench.workers(slots=slots)
-    batches = RULES.blind_halvings + 2
+    batches = RULES.failed_halves // 2 + 2
     bad = list(range(1, 4 * batches, 2))
     run = submit_map(bench, 4 * batches, 4)
     play(bench, bad=bad)

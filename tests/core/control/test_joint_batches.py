@@ -5,6 +5,7 @@ from joint_maps import complete, embed, fail, failed, items_of, play, submit, su
 
 import agentflow as af
 from agentflow.core.control.commands import CancelRun, ErrorReport, RegisterWorker, WorkerLost
+from agentflow.core.control.queue.lanes import Lane
 
 
 async def ask(rows):
@@ -165,3 +166,15 @@ def test_the_rows_of_a_lost_worker_share_a_call_again(bench):
     submit_map(bench, 4, 4)
     bench.apply(WorkerLost("worker-1", 1), RegisterWorker("worker-1", 2))
     assert assigned(bench) == [[0, 1, 2, 3]]
+
+
+def test_waiting_for_a_full_batch_does_not_read_the_queued_rows_again(monkeypatch):
+    read = []
+    tickets_with_tasks = Lane.tickets_with_tasks
+    monkeypatch.setattr(
+        Lane, "tickets_with_tasks", lambda lane: read.append(lane.size) or tickets_with_tasks(lane)
+    )
+    flow = af.Workflow("load")
+    flow.map(list, flow.map(abs, range(100), duration=0.3), batch_size=100)
+    assert af.Simulation(masters=1, workers=1, seed=1).submit(flow).wait().ok
+    assert sum(read) <= 100

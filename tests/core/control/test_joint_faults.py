@@ -31,7 +31,8 @@ from agentflow.execution.submission.compile import compile_growth
 from agentflow.execution.task_context.caller_settings import CallerSettings
 
 PAUSE = ErrorReport("HTTPError", "429", http_status=429, retry_after_secs=2.0, is_of_whole_call=True)
-OUTAGE = ErrorReport("HTTPError", "503", http_status=503, retry_after_secs=1.0)
+OUTAGE = ErrorReport("HTTPError", "500", http_status=500)
+FLAGGED = ErrorReport("HTTPError", "403", http_status=403, is_of_whole_call=True, may_be_of_row=True)
 
 LIMITS = (
     {"max_running": 1},
@@ -79,7 +80,7 @@ class Story:
     def __init__(self, bench, seed):
         self.bench, self.plane, self.rng = bench, bench.plane, random.Random(seed)
         self.bad = {item for item in range(10) if self.rng.random() < (seed % 4) / 4}
-        self.rules = replace(RULES, blind_halvings=self.rng.choice([2, RULES.blind_halvings]))
+        self.rules = replace(RULES, failed_halves=self.rng.choice([4, RULES.failed_halves]))
         self.calls = []
         self.clock_steps = [500.0, self.rng.choice([-500.0, 500.0])]
         self.epochs = {"w1": 0, "w2": 0}
@@ -156,6 +157,8 @@ class Story:
             [
                 (Settlement.FAILED, {"error": PAUSE}),
                 (Settlement.FAILED, {"error": OUTAGE}),
+                (Settlement.FAILED, {"error": FLAGGED}),
+                (Settlement.RETURNED, {"has_failed_alone": is_row(call[0].run, call[0].task)}),
                 (Settlement.POSTPONED, {"pause": 1.0}),
                 (Settlement.RETURNED, {}),
                 (Settlement.DECLINED, {}),
@@ -234,7 +237,7 @@ def check_failures(run):
     last = {row.task: row for row in run.history}
     for task, error in run.errors.items():
         halving = run.halvings.get(run.function(task))
-        has_given_up = halving is None or run.rules.blind_halvings < RULES.blind_halvings
+        has_given_up = halving is None or run.rules.failed_halves < RULES.failed_halves
         if error == BAD_ROW and run.state[task] == StateCode.FAILED and not has_given_up:
             assert last[task].state is AttemptState.FAILED
             assert not last[task].batch, f"{run.ids[task]} has failed in company"

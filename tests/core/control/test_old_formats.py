@@ -10,7 +10,8 @@ tasks of a batch that was cut short share a batch with the rest of their map. In
 minutes unless a holder is known to wait, others take their rate limit, and a run has 45 different amounts of a resource.
 In the eighth, holders of two minutes pass a task with two locks at every lapse, an item of a map kills four workers, and
 the tasks of a short batch that was lost run one by one. In the ninth, tasks with trigger rules read dynamic maps that have
-a failed or skipped item, before and after a retry.
+a failed or skipped item, before and after a retry. In the last two, maps with `batch_size=` are halved under random faults:
+in one a batch is lost twice, and in the other a run is cancelled during a `Retry-After`.
 """
 
 import json
@@ -24,7 +25,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.snapshot import load, save
 
 
-@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7, 8, 9, 10])
+@pytest.mark.parametrize("disk_format", [1, 3, 4, 5, 6, 7, 8, 9, 10, "10_lost_batches", "10_paused_batches"])
 @pytest.mark.parametrize("start", ["log", "image"])
 def test_what_was_stored_replays_to_the_same_attempts(start, disk_format):
     stored = json.loads(

@@ -60,6 +60,7 @@ from agentflow.core.control.limits.lapses import Asset
 from agentflow.core.control.limits.pauses import Pauses
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.queue.demand import Demand, class_of, demand_of
+from agentflow.core.control.queue.filling import FillingLane
 from agentflow.core.control.queue.heads import Head, score_key
 from agentflow.core.control.queue.lanes import READY, Lane, Ticket, Tier
 from agentflow.core.control.queue.listings import Amounts, Listing
@@ -211,7 +212,8 @@ class ReadyQueue:
         tier = priority, retries
         lane = lanes.get(tier)
         if lane is None:
-            lane = lanes[tier] = Lane(priority, retries, entry_score(priority, retries), deque())
+            kind = FillingLane if options.joint and options.joint.waits_to_fill else Lane
+            lane = lanes[tier] = kind(priority, retries, entry_score(priority, retries), deque())
         return lane
 
     # --- finding and serving tasks --------------------------------------------------------------------------

@@ -46,6 +46,18 @@ def test_no_run_calls_a_paused_function_and_others_pass_it(bench):
     assert bench.names() == ["ask[2]", "ask[3]"]
 
 
+def test_a_pause_shrinks_to_what_the_remaining_runs_were_asked_for(bench):
+    bench.workers(slots=2)
+    patient, brief = submit_map(bench, 1), submit_map(bench, 1, stem="brief")
+    for start, secs in zip(bench.take(), (3600, 30), strict=True):
+        refuse(bench, start, secs)
+    submit_map(bench, 1, stem="later")
+    bench.client(CancelRun(patient))
+    assert (bench.take(), bench.plane.deadline) == ([], 30)
+    bench.client(CancelRun(brief))
+    assert bench.names() == ["later[0]"]
+
+
 def test_a_later_refusal_only_extends_the_pause(bench):
     bench.workers(slots=3)
     submit_map(bench, 3)
