@@ -7,8 +7,10 @@ from polling import SOON, until
 
 import agentflow as af
 from agentflow.cluster.api import backend_of
+from agentflow.cluster.runs.run import progress_of
 from agentflow.observe.explaining.failed_attempts import failed_attempts
 from agentflow.observe.status.output import latest_attempt
+from agentflow.observe.waiting import Watcher, progress_text
 from agentflow.observe.waits import stretches_of
 
 
@@ -96,7 +98,7 @@ def test_a_resource_has_one_holder_for_each_call(sim):
 
 def test_one_bad_row_does_not_make_a_run_refused_but_a_broken_function_does(sim):
     halved = tables_of(sim, sim.map(picky, range(32), batch_size=16).wait())
-    assert failed_attempts(halved) == (16 + 8 + 4 + 2 + 1, "ValueError: five", False)
+    assert failed_attempts(halved) == (5, "ValueError: five", False, "call", False)
     run = sim.map(broken, range(64), batch_size=16, duration=10)
     sim.run_for(15)
     assert failed_attempts(tables_of(sim, run)).is_refused
@@ -111,6 +113,38 @@ def test_one_failed_call_among_many_does_not_make_a_run_refused(sim):
 def test_halving_is_counted_in_calls(sim):
     run = sim.map(picky, range(16), batch_size=16, duration=10).wait()
     assert "4 failed calls cost" in run.explain()
+
+
+def test_the_progress_line_counts_failed_calls_and_names_the_halving(sim):
+    run = sim.map(picky, range(16), batch_size=16, duration=10)
+    sim.run_for(25)
+    line = progress_text(Watcher(progress_of(run), run)._status(over=False))
+    assert "2 calls failed, halving batches" in line
+    assert "after its batch failed and was halved" in run.explain("picky[5]")
+    run.wait()
+    assert not failed_attempts(tables_of(sim, run)).is_halving
+
+
+def test_the_calls_of_a_halved_row_add_up(sim):
+    run = sim.map(picky, range(8), batch_size=8, retries=2).wait()
+    assert run.explain("picky[5]").startswith(
+        "'picky[5]' failed after 8 calls (3 with its batch of 8 items, 2 with halves of that batch, 3 alone): ValueError"
+    )
+    assert "in a call with 4 items, after its batch failed and was halved" in run.explain("picky[0]")
+    assert run.retry().wait().explain("picky[5]").startswith("'picky[5]' failed after 3 calls alone:")
+
+
+@pytest.mark.parametrize(
+    ("fn", "why"),
+    [
+        (broken, "Halving stops when 32 halves have failed since the last successful call"),
+        (lambda items: None, "A batch is not halved after such an error"),
+        (lambda items: [0], "too few other rows had succeeded"),
+    ],
+)
+def test_a_row_that_failed_with_others_says_why_it_is_not_alone(sim, fn, why):
+    run = sim.map(fn, range(256), batch_size=64, id="row").wait()
+    assert why in run.explain("row[100]")
 
 
 def test_an_error_says_when_its_item_may_not_be_the_cause(sim):

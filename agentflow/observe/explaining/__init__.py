@@ -2,7 +2,7 @@
 
 `snapshot` holds the cluster state that explanations are computed from, and `findings` defines the result and
 lists every cause. `cluster_health` diagnoses the whole cluster, using `masters`, `electability` and
-`node_problems`. `tasks` explains one task, using `ready_tasks`, `failed_attempts` and `nested_runs`.
+`node_problems`. `tasks` explains one task, using `ready_tasks`, `failed_attempts`, `halved_rows` and `nested_runs`.
 `messages` explains one message. `stuck_runs` decides whether waiting for runs is of any use.
 
 Invariant: an explanation is computed from the state that the scheduler and Raft act on, and is never a guess.

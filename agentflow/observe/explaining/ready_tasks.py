@@ -12,6 +12,7 @@ from agentflow._util.text import plural
 from agentflow.backends.waiting import Account, Cause, Reason
 from agentflow.core.control.commands import Cap, Rate, TaskOptions
 from agentflow.core.control.joint_batches import pending_row
+from agentflow.core.control.limits.pauses import EARLIER_RUNS
 from agentflow.core.control.placement import WorkerState
 from agentflow.core.control.queue.demand import demand_of
 from agentflow.core.control.runs import RunState, StateCode
@@ -21,6 +22,9 @@ from agentflow.observe.explaining.nested_runs import slot_deadlock, slot_holders
 from agentflow.observe.explaining.reservations import reserved_lock_or_permit, reserved_resources
 from agentflow.observe.explaining.snapshot import ClusterSnapshot
 from agentflow.observe.explaining.tasks_ahead import ahead_at_limits, queued_task, tasks_ahead
+
+LONG_PAUSE_SECS: Final = 60.0
+"""The explanation of a longer pause says how to end it."""
 
 _HELD_BACK: Final = {
     Reason.GIL: 'the calls hold the GIL, so they take turns. executor="processes" runs them in parallel',
@@ -150,9 +154,15 @@ def paused(snapshot: ClusterSnapshot, function: str, waits: str, facts: dict[str
     until, http_status = msgspec.structs.astuple(snapshot.plane.pauses.of[function])
     next_s = max(0.0, until - snapshot.now)
     answer = f"HTTP {http_status} and Retry-After" if http_status else "Retry-After"
+    asked = snapshot.plane.pauses.asked[function]
+    is_worth_ending = next_s >= LONG_PAUSE_SECS and EARLIER_RUNS not in asked
+    remedy = (
+        f" To end the pause, as after a change of the key, cancel {some(asked)}." if is_worth_ending else ""
+    )
     return Finding(
         "retry_after",
-        f"{waits}: a service has answered {function} with {answer}, so its next call starts in {next_s:.1f} s or later.",
+        f"{waits}: a service has answered {function} with {answer}, so its next call starts in {next_s:.1f} s or "
+        f"later.{remedy}",
         {**facts, "function": function, "next_s": next_s, "http_status": http_status},
     )
 

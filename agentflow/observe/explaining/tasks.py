@@ -18,6 +18,7 @@ from agentflow.execution.telemetry.stacks import Stack
 from agentflow.ids import AttemptId, RunId, TaskId
 from agentflow.introspection.cells import place_in_code
 from agentflow.observe.explaining.findings import Explanation, Finding, format_error, some, with_full_stop
+from agentflow.observe.explaining.halved_rows import calls_made, waiting_to_be_halved, why_not_alone
 from agentflow.observe.explaining.masters import commit_problems
 from agentflow.observe.explaining.nested_runs import blocking_task, waits_for_run
 from agentflow.observe.explaining.node_problems import unresponsive, unresponsive_nodes
@@ -178,7 +179,7 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
-    if halving := _halving(run, task):
+    if halving := waiting_to_be_halved(run, task):
         return halving
     due = min(
         (entry[0] for entry in snapshot.plane.tables.delayed if entry[2] is run and entry[3] == task),
@@ -216,23 +217,6 @@ def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             "error": None if not error else error.type,
         },
     )
-
-
-def _halving(run: RunState, task: int) -> Finding | None:
-    """Report that a row is aside, if it is. Between two log entries, that is only while no call has succeeded."""
-    halving = run.halvings.get(run.function(task))
-    for rows in halving.aside.values() if halving else ():
-        if error := next((row.error for row in rows if row.task == task), None):
-            name, most = run.ids[task], run.rules.blind_halvings
-            return Finding(
-                "halving",
-                f"{name!r} was in a call with {plural(len(rows), 'item')} that failed with "
-                f"{with_full_stop(format_error(error))} That batch will be halved to find the items that fail. No call "
-                f"has succeeded yet, so batches are halved one at a time, and they all fail after {most} halvings "
-                "without a success.",
-                {"task": name, "rows": len(rows), "error": error.type},
-            )
-    return None
 
 
 def _suspected(snapshot: ClusterSnapshot, run: RunState, task: int, deaths: int) -> Finding:
@@ -283,6 +267,8 @@ def running(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     is_joint = run.option(task).joint is not None
     if is_joint and live.batch:
         ago += f", in a call with {plural(live.worker.batches[live.batch], 'item')}"
+    if task in run.half_of:
+        ago += ", after its batch failed and was halved"
     if not any(each.run is run and each.task == task for each in account.started.running().values()):
         is_in_turn = live.batch and not is_joint
         how = "runs in turn with the other tasks of its batch" if is_in_turn else "waits for its turn there"
@@ -437,6 +423,8 @@ def completed(run: RunState, task: int) -> Finding:
     rows = rows_of_call(run, row)
     took = sum(each.finished - each.started for each in rows)
     shared = f", in a call with {len(rows):,} items" if len(rows) > 1 else ""
+    if task in run.half_of:
+        shared += ", after its batch failed and was halved"
     return Finding(
         "completed",
         f"{name!r} completed on {row.worker}{tries} in {took:.3f} s{shared}{grown}.",
@@ -481,19 +469,22 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             {**facts, "deaths": deaths, "is_silent": is_silent},
         )
     after = f" after {plural(tries, 'attempt')}" if tries else ""
-    if last is not None and (size := len(rows_of_call(run, last))) > 1:
-        after += f", in a call with {size:,} items"
+    in_company = ""
+    if tries and last is not None and error is not None and run.option(task).joint is not None:
+        after = f" after {calls_made(run, task)}"
+        in_company = why_not_alone(run, task, last, error)
+    failure = " ".join(filter(None, [f"{name!r} failed{after}: {with_full_stop(text)}", in_company]))
     if last is not None and last.state is AttemptState.TIMED_OUT:
         return Finding(
             "timed_out",
-            f"{name!r} failed{after}: {with_full_stop(text)} Give it a longer timeout=, or retries=.",
+            f"{failure} Give it a longer timeout=, or retries=.",
             {**facts, "timeout_s": run.option(task).timeout},
         )
     earlier = [each for each in dict.fromkeys(errors) if each != text]
     before = f" Earlier errors: {with_full_stop('; '.join(earlier[:4]))}" if earlier else ""
     return Finding(
         "failed",
-        f"{name!r} failed{after}: {with_full_stop(text)}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
+        f"{failure}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
         facts,
     )
 

@@ -83,7 +83,9 @@ def progress_text(status: WaitStatus) -> str:
     if status.failed and status.failed.total and not (status.over or status.why):
         # Of a job of several runs, only the one that it waits for is read.
         at_least = "" if status.unit == "task" else "at least "
-        parts.append(f"{at_least}{plural(status.failed.total, 'attempt')} failed")
+        parts.append(f"{at_least}{status.failed.count_text}")
+        if status.failed.is_halving:
+            parts.append("halving batches")
     if status.over:
         parts.append(f"waited {spent(status.waited_s)}")
     elif status.why:

@@ -385,7 +385,7 @@ def test_a_row_that_is_aside_waits_for_its_batch_to_be_halved(sim):
     sim.run_for(15)
     said = run.explain("boom[15]")
     assert said.startswith(
-        "'boom[15]' was in a call with 8 items that failed with ValueError: boom. That batch will"
+        "'boom[15]' was in a batch of 8 items that failed with ValueError: boom. It is waiting to be halved"
     )
     return said
 
