@@ -7,7 +7,6 @@ import asyncio
 import functools
 import random
 import re
-import time
 from collections import Counter
 from contextlib import closing
 
@@ -25,8 +24,8 @@ from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
 from agentflow.notebook.pictures.theme import WORDS
 from agentflow.notebook.reprs import cluster_text, run_text
-from agentflow.observe.status import RunStatus, cluster_status
-from agentflow.observe.waiting import TimeLeft, Watcher, progress_text
+from agentflow.observe.status import cluster_status
+from agentflow.observe.waiting import Watcher, progress_text
 
 PROMISE = re.compile(r"would|could at least|adds slots|about to start|next can start|to go")
 
@@ -47,18 +46,30 @@ def total(pattern, text):
     return sum(int(each.replace(",", "")) for each in found)
 
 
+class Confident:
+    """Stands in for an estimate that has seen enough. The calls of these tests may never return."""
+
+    def estimate(self, *_, is_moving=True):
+        return 60.0 if is_moving else None
+
+    def note(self, *_):
+        pass
+
+    skip = note
+
+
 def progress_line(run):
     """Return the status of a wait that has found an option, and has seen enough to estimate the time left."""
-    watcher, now = Watcher(progress_of(run), run), time.monotonic()
+    watcher = Watcher(progress_of(run), run)
     watcher._option = "chunksize=10"
-    watcher._time_left = TimeLeft(now - 1e6, ended=-10)
+    watcher._rate = watcher._time_left = Confident()
     return watcher._status(over=False)
 
 
 def estimating_view(run):
     """Return the snapshot of a live view that has seen enough to estimate the time left."""
     scene = RunScene(run)
-    scene._time_left = TimeLeft(-1e6, ended=-10)
+    scene._time_left = Confident()
     return live_data(scene)
 
 
@@ -208,17 +219,6 @@ def test_the_live_view_estimates_from_the_present_rate_and_not_from_quick_first_
     run.wait()
     assert total("s to go", shown) == pytest.approx(sim.now - at, rel=0.2)
     assert live_data(scene)["to_go"] == ""
-
-
-def test_the_live_view_does_not_estimate_from_cached_results():
-    def estimate(now, computed, cached):
-        done = computed + cached
-        status = RunStatus("run-1", "job", now, cached=bytes([1] * cached))
-        return scene._estimate(status, [520 - done, 0, 0, done, 0, 0, 0, 0])
-
-    scene = RunScene(af.Simulation(masters=1).submit(int))
-    estimate(0, computed=0, cached=0)
-    assert estimate(5, computed=12, cached=400) == 45
 
 
 def test_a_run_has_an_estimate_between_the_calls_of_its_rate_limit(sim):

@@ -5,7 +5,8 @@ from __future__ import annotations
 import time
 
 from agentflow.core.control.runs import StateCode
-from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
+from agentflow.observe.waiting.finish_rate import FinishRate
+from agentflow.observe.waiting.wait_status import WaitStatus
 from agentflow.observe.waiting.watcher import FIRST_LOOK_SECS, LOOK_SECS, Line, line_for
 
 
@@ -17,7 +18,7 @@ class CheckLine:
         self._name = name
         self._began = time.monotonic()
         self._due = self._began + FIRST_LOOK_SECS
-        self._time_left = TimeLeft(self._began, 0)
+        self._rate = FinishRate(self._began, 0)
         self._line: Line | None = None
         self._done = 0
         self._total = 0
@@ -27,7 +28,7 @@ class CheckLine:
         now = time.monotonic()
         self._done = done
         self._total = total
-        self._time_left.note(now, done)
+        self._rate.note(now, done)
         if now + expected_secs >= self._due:
             self._due = now + LOOK_SECS
             self._line = self._line or line_for(self._handle, "checking")
@@ -45,7 +46,7 @@ class CheckLine:
         counts = [0] * len(StateCode)
         counts[StateCode.COMPLETED] = self._done
         counts[StateCode.PENDING] = left
-        left_secs = self._time_left.estimate(now, left)
+        left_secs = self._rate.estimate(now, left)
         status = WaitStatus(
             self._name, tuple(counts), now - self._began, left_secs, over=is_over, unit="call"
         )

@@ -1,10 +1,9 @@
-"""The progress of a run that a caller is waiting for, its text, and the estimate of the time left."""
+"""The progress of a run that a caller is waiting for, and its text."""
 
 from __future__ import annotations
 
 import math
-from bisect import bisect_right
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -101,7 +100,7 @@ def progress_text(status: WaitStatus) -> str:
 
 
 def to_go(seconds: float) -> str:
-    """Format an estimate of `TimeLeft`."""
+    """Format an estimate of the time left."""
     return f"about {rough(seconds)} to go"
 
 
@@ -129,64 +128,3 @@ def rough(seconds: float) -> str:
     """
     step = 1 if seconds <= 20 else 5 if seconds <= 55 else 60
     return spent(step * math.ceil(seconds / step))
-
-
-# --- estimating the time left -------------------------------------------------------------------------------
-
-MIN_TASKS: Final = 3
-MIN_SECS: Final = 1.0
-"""No estimate is made from fewer finished tasks or less time than this."""
-
-MAX_SAMPLES: Final = 1024
-
-
-class TimeLeft:
-    """Estimates a run's remaining time from the rate at which its tasks have finished.
-
-    Parameters
-    ----------
-    now : float
-        The start time, in seconds on any clock.
-    ended : int
-        The number of tasks that had already finished.
-
-    Examples
-    --------
-    >>> left = TimeLeft(0.0, ended=0)
-    >>> left.note(10.0, ended=20)
-    >>> left.estimate(10.0, left=40)
-    20.0
-    >>> left.estimate(31.0, left=40)  # no task has finished since, and the estimate has passed
-    """
-
-    __slots__ = ("_ended", "_times")
-
-    def __init__(self, now: float, ended: int) -> None:
-        self._times = [now]
-        self._ended = [ended]
-
-    def note(self, now: float, ended: int) -> None:
-        """Record the number of tasks that have finished so far."""
-        if ended < self._ended[-1]:  # tasks are being retried, so start over
-            self._times, self._ended = [now], [ended]
-        elif ended > self._ended[-1]:
-            self._times.append(now)
-            self._ended.append(ended)
-            if len(self._times) > MAX_SAMPLES:
-                del self._times[1:-1:2], self._ended[1:-1:2]
-
-    def estimate(self, now: float, left: int) -> float | None:
-        """Return the estimated seconds for `left` more tasks.
-
-        None if there is too little data or the estimate has passed.
-        """
-        began, last = self._times[0], self._times[-1]
-        made = self._ended[-1] - self._ended[0]
-        if not left or made < MIN_TASKS or last - began < MIN_SECS:
-            return None
-        whole = left * (last - began) / made
-        # Later tasks may be slower, so also use the rate of the most recent `left` tasks.
-        at = bisect_right(self._ended, self._ended[-1] - min(left, made)) - 1
-        recent = left * (last - self._times[at]) / (self._ended[-1] - self._ended[at])
-        estimate = max(whole, recent) - (now - last)
-        return estimate if estimate > 0 else None

@@ -13,19 +13,23 @@ from concurrent.futures import Future
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, Self
 
+from agentflow._util.speed_changes import real_secs
 from agentflow._util.views import find
+from agentflow.backends.started import Started
 from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import SETTLED, RunState, StateCode
 from agentflow.execution.worker.slot_lending import is_in_task
 from agentflow.introspection.cells import current_kernel
 from agentflow.observe.status.run_facts import RunFacts
+from agentflow.observe.waiting.finish_rate import FinishRate
 from agentflow.observe.waiting.terminal_line import TerminalLine, terminal
-from agentflow.observe.waiting.wait_status import TimeLeft, WaitStatus
+from agentflow.observe.waiting.wait_status import WaitStatus
 from agentflow.runtime.wait import Waitable, within
 
 if TYPE_CHECKING:
     from agentflow.observe.explaining.failed_attempts import FailedAttempts
     from agentflow.observe.status.run_time.standstill import Standstill
+    from agentflow.observe.waiting.time_left import TimeLeft
 
 FIRST_LOOK_SECS: Final = 0.5
 """A shorter wait shows nothing."""
@@ -90,7 +94,11 @@ class Watcher:
         self._began = self._moved = time.monotonic()
         self._due = self._began + FIRST_LOOK_SECS
         self._ended = len(run.ids) - run.left if job is None else job().ended
-        self._time_left = TimeLeft(self._began, self._ended)
+        # The durations of one run say little about a job of several, and those of a simulation nothing about the wait.
+        self._is_timed_by_calls = job is None and not run.backend.moves_time
+        self._rate = FinishRate(self._began, self._ended)
+        self._rate_noted_at = self._began
+        self._time_left: TimeLeft | None = None
         self._line: Line | None = None
         self._has_failed = False
         self._timer: asyncio.TimerHandle | None = None
@@ -100,9 +108,9 @@ class Watcher:
         self._failed: FailedAttempts | None = None
         self._paused_s: float | None = None
         self._allows_estimate = True
-        """As of the latest poll that the loop has answered."""
-        # One run says little about a job of several, and a simulation's times are not those of the wait.
-        self._advice_due = list(ADVICE_SECS) if job is None and not run.backend.moves_time else []
+        self._left_s: float | None = None
+        """These two are as of the latest poll that the loop has answered."""
+        self._advice_due = list(ADVICE_SECS) if self._is_timed_by_calls else []
 
     # --- waiting -----------------------------------------------------------------------------------
 
@@ -196,7 +204,7 @@ class Watcher:
         else:
             job = self._job()
             counts = _by_state(job)
-        ended, left = job.ended, job.total - job.ended
+        ended = job.ended
         if ended != self._ended or is_running or self._paused_s is not None:
             self._ended, self._moved, self._why = ended, now, ""
         elif now - self._moved > STUCK_SECS and now - self._asked > ASK_SECS and not run.backend.moves_time:
@@ -206,13 +214,12 @@ class Watcher:
             del self._advice_due[0]
             # An answer that comes later appears with the next poll.
             within(PATIENCE_SECS, lambda: self._draw(self._find_option))
-        self._time_left.note(now, ended)
-        has_estimate = job.has_total and not self._goal and self._allows_estimate
+        left_s = self._left_s if self._is_timed_by_calls else self._estimate_from_rate(now, job)
         return WaitStatus(
             name=job.name,
             counts=counts,
             waited_s=now - self._began,
-            left_s=self._time_left.estimate(now, left) if has_estimate else None,
+            left_s=None if self._goal else left_s,
             goal=self._goal,
             why=self._why,
             over=over,
@@ -223,7 +230,17 @@ class Watcher:
             paused_s=self._paused_s,
         )
 
-    # The next three methods run under `within`, so that their imports cannot delay the wait.
+    def _estimate_from_rate(self, now: float, job: JobCounts) -> float | None:
+        if not self._allows_estimate and self._standstill is not None:
+            self._rate.skip(now - self._rate_noted_at)
+        self._rate_noted_at = now
+        self._rate.note(now, job.ended)
+        is_failing = self._failed is not None and (self._failed.is_refused or self._failed.is_halving)
+        if is_failing or not (job.has_total and self._allows_estimate):
+            return None
+        return self._rate.estimate(now, job.total - job.ended)
+
+    # The next four methods run under `within`, so that their imports cannot delay the wait.
 
     def _diagnose(self) -> str:
         from agentflow.observe.diagnosis import diagnose_run
@@ -249,9 +266,22 @@ class Watcher:
             if (state := plane.runs.get(run.id)) is not None:
                 self._failed = failed_attempts(state)
                 self._paused_s = _pause_left(plane, state, run.backend.now)
+            self._left_s = self._estimate(state) if state is not None and self._is_timed_by_calls else None
             return run.backend.task_counts(run.id)
 
         return run.backend.read(read)
+
+    def _estimate(self, state: RunState) -> float | None:
+        """Return the real seconds that the run has left."""
+        from agentflow.observe.waiting.time_left import TimeLeft
+
+        backend = self._run.backend
+        self._time_left = self._time_left or TimeLeft()
+        plane = backend.plane()
+        started = Started(plane, backend.telemetry().unstarted())
+        secs = self._time_left.estimate(plane, state, started, backend.now, is_moving=self._allows_estimate)
+        changes = backend.speed_changes
+        return secs and real_secs(changes, backend.now + secs) - real_secs(changes, backend.now)
 
     def _counts(self, *, ended: bool) -> tuple[int, ...]:
         """Count the tasks by state, using the client's record for finished tasks and the masters' for the rest."""

@@ -19,7 +19,7 @@ from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
 from agentflow.core.control.commands import AttemptState
-from agentflow.core.control.runs import SETTLED, AttemptRow, StateCode
+from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.runs import task_card
@@ -50,7 +50,8 @@ from agentflow.observe.status.runs import (
     submitted_needs,
 )
 from agentflow.observe.status.stale_results import recomputing_line, stale_ids, stale_note
-from agentflow.observe.waiting.wait_status import TimeLeft, to_go
+from agentflow.observe.waiting.time_left import TimeLeft
+from agentflow.observe.waiting.wait_status import to_go
 
 ROWS: Final = 1500
 """The maximum number of attempts in one snapshot; the rest follow in the next."""
@@ -85,7 +86,7 @@ class RunReading(msgspec.Struct):
     done: bool
     known: bool = True
     cached: bytes = b""
-    has_estimate: bool = False
+    left_s: float | None = None
     failed_before: int = 0
     last_seen_at: float | None = None
 
@@ -111,7 +112,7 @@ class RunScene(Scene):
         self._begun = False
         self._resend = False
         self._seen: RunReading | None = None
-        self._time_left: TimeLeft | None = None
+        self._time_left = TimeLeft()
         self._reopened_tasks = 0
         self._values = CardValues()
         self._calls: dict[int, str] = {}
@@ -212,6 +213,7 @@ class RunScene(Scene):
             rows, may_have_cached = tables.history[seen_so_far:], self._seen is None or 1 in self._seen.cached
             finished = tables.finished_at if tables.finished_at >= 0 else None
             started = Started(plane, telemetry.unstarted())
+            is_moving = allows_estimate(backend, run.id, standstill_of(backend, run.id))
             return RunReading(
                 cluster.now,
                 started.states(tables),
@@ -221,7 +223,7 @@ class RunScene(Scene):
                 finished,
                 tables.done,
                 cached=tables.cached() if may_have_cached or any(row.is_cached for row in rows) else b"",
-                has_estimate=allows_estimate(backend, run.id, standstill_of(backend, run.id)),
+                left_s=self._time_left.estimate(plane, tables, started, cluster.now, is_moving=is_moving),
                 failed_before=started.failed_before(tables),
             )
 
@@ -272,7 +274,6 @@ class RunScene(Scene):
         )
         remark = provenance(progress_of(run))
         summary = analysis.summary(progress_of(run), reading, status, seen.last_seen_at)
-        left_s = self._estimate(status, counts)
         status = as_last_seen(status, seen.last_seen_at)
         untimed = RELEASED if is_done else NOT_AVAILABLE
         return {
@@ -299,22 +300,12 @@ class RunScene(Scene):
             "failed": counts[StateCode.FAILED],
             "done": is_done,
             "known": seen.known,
-            "to_go": to_go(left_s) if left_s and seen.has_estimate else "",
+            "to_go": to_go(seen.left_s) if seen.left_s and not is_done else "",
             "closed": reading.cluster.closed,
             "timed": self._seen is not None,
             "took": untimed if self._seen is None else elapsed_words(status),
             "leader": reading.cluster.leader is not None,
         }
-
-    def _estimate(self, status: RunStatus, counts: Sequence[int]) -> float | None:
-        """Return the seconds left, from the rate of the tasks that have ended since the view was opened."""
-        settled = sum(counts[state] for state in SETTLED)
-        # Results from the cache say nothing about the rate, and may arrive after the first snapshot.
-        ended = settled - status.cached.count(1)
-        if self._time_left is None:
-            self._time_left = TimeLeft(status.elapsed, ended)
-        self._time_left.note(status.elapsed, ended)
-        return self._time_left.estimate(status.elapsed, sum(counts) - settled)
 
     def _stale_results(self, run: Any, is_done: bool) -> dict[str, Any]:
         if not (note := stale_note(progress_of(run))):

@@ -1,11 +1,11 @@
-"""The guess of the time to go: on good ground or not at all."""
+"""The time left of a job of several runs is estimated on good ground or not at all."""
 
-from agentflow.observe.waiting import TimeLeft
+from agentflow.observe.waiting.finish_rate import FinishRate
 
 
 def guesses(ends, step=0.25):
     """Watch tasks end at these times; give (time, guess, truth) at every look."""
-    left, found = TimeLeft(0.0, ended=0), []
+    left, found = FinishRate(0.0, ended=0), []
     for look in range(1, int(max(ends) / step) + 1):
         now = look * step
         ended = sum(end <= now for end in ends)
@@ -42,7 +42,20 @@ def test_a_slow_tail_is_guessed_from_the_tail():
 
 
 def test_tasks_that_run_again_begin_a_new_count():
-    left = TimeLeft(0.0, ended=100)
+    left = FinishRate(0.0, ended=100)
     left.note(5.0, 60)
     left.note(15.0, 80)
     assert left.estimate(15.0, left=20) == 10.0
+
+
+def test_the_last_wave_of_slow_calls_is_not_said_to_end_in_a_second():
+    found = guesses([8.0] * 16 + [16.0] * 16 + [24.0] * 4)
+    assert all(estimate is None or estimate >= truth / 2 for _, estimate, truth in found)
+
+
+def test_a_standstill_does_not_lower_the_rate():
+    rate = FinishRate(0.0, ended=0)
+    rate.note(2.0, 20)
+    rate.skip(60.0)
+    rate.note(64.0, 40)
+    assert rate.estimate(64.0, left=100) == 10.0
