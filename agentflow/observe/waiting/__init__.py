@@ -1,7 +1,7 @@
 """The progress line that is shown while a caller waits for a run.
 
 `watcher` polls the run, `wait_status` formats its progress, and `terminal_line` writes the line to a terminal. `time_left`
-estimates the end of a run, with `call_history` and `call_forecast`, and `finish_rate` that of other work.
+estimates the end of a run, with `call_history`, `call_forecast` and `run_forecast`, and `finish_rate` that of other work.
 `advice` finds an option that would shorten a long wait.
 `agentflow.notebook.waiting` shows the same line in a notebook.
 

@@ -8,6 +8,7 @@ from joint_maps import BAD_ROW, embed, items_of, report_of, submit, take_calls
 from msgspec.structs import replace
 
 import agentflow as af
+from agentflow.backends.started import Started
 from agentflow.core.control.commands import (
     CALLS,
     AttemptState,
@@ -29,6 +30,7 @@ from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode
 from agentflow.execution.submission.compile import compile_growth
 from agentflow.execution.task_context.caller_settings import CallerSettings
+from agentflow.observe.waiting.time_left import TimeLeft
 
 PAUSE = ErrorReport("HTTPError", "429", http_status=429, retry_after_secs=2.0, is_of_whole_call=True)
 OUTAGE = ErrorReport("HTTPError", "500", http_status=500)
@@ -82,6 +84,7 @@ class Story:
         self.bad = {item for item in range(10) if self.rng.random() < (seed % 4) / 4}
         self.rules = replace(RULES, failed_halves=self.rng.choice([4, RULES.failed_halves]))
         self.calls = []
+        self.time_left = {}
         self.clock_steps = [500.0, self.rng.choice([-500.0, 500.0])]
         self.epochs = {"w1": 0, "w2": 0}
         for worker in self.epochs:
@@ -117,6 +120,10 @@ class Story:
         action()
         for run in self.plane.runs.values():
             check_failures(run)
+            # The estimate has no other test that meets so many odd states.
+            time_left = self.time_left.setdefault(run.id, TimeLeft())
+            estimate = time_left.estimate(self.plane, run, Started(self.plane), self.plane.at, is_moving=True)
+            assert estimate is None or 0 < estimate < math.inf
 
     def finish(self):
         if self.calls:
