@@ -9,7 +9,7 @@ No HTTP library is imported. Their errors have these shapes:
 * botocore: `response`, a dict with `ResponseMetadata`.
 * urllib3, when its `Retry` is used up: only a text with the status.
 
-An exception also reports the reply of its cause or context, and a group those of its members.
+An exception also reports the reply of its cause or of the error that it translates, and a group those of its members.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ import re
 import time
 from collections.abc import Mapping
 from http import HTTPStatus
+from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 
 MAX_RETRY_AFTER_SECS: Final = 3600.0
@@ -88,8 +89,23 @@ def _reply_in_chain(error: BaseException | None, seen: set[int]) -> HttpReply:
             found = reply
         elif reply.status == found.status and found.retry_after_secs is None:
             found = max(found, reply, key=_gravity)  # an SDK may copy the status, but not the headers
-        error = error.__context__ if error.__cause__ is None else error.__cause__
+        error = _translated(error) if error.__cause__ is None else error.__cause__
     return found
+
+
+def _translated(error: BaseException) -> BaseException | None:
+    """Return the exception that this one has as its argument, or whose handler has raised it without `from None`.
+
+    An exception from a function that the handler has called, such as a fallback or another try, has its own reason.
+    """
+    args = _attribute(error, "args")
+    if isinstance(args, tuple) and args and isinstance(args[0], BaseException):
+        return args[0]
+    context = error.__context__
+    if context is None or context.__traceback__ is None or error.__suppress_context__:
+        return None
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    return context if frames and frames[-1] is context.__traceback__.tb_frame else None
 
 
 def _gravity(reply: HttpReply) -> tuple[float, bool, bool]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import socket
 import threading
 import time
@@ -219,7 +220,7 @@ def with_own_error(url):
         with_urllib(url)
     except OSError as error:
         error.close()
-        raise RuntimeError("the service has failed") from None
+        raise RuntimeError("the service has failed")  # noqa: B904
 
 
 def with_task_group(url):
@@ -284,3 +285,22 @@ def test_the_nearest_reply_counts_after_an_earlier_refusal():
         except RuntimeError:
             error = raised_by(with_own_error, strict)
     assert reply_of(error) == (400, None, False)
+
+
+def test_a_refusal_that_was_handled_says_nothing_about_a_later_error():
+    def with_fallback(url):
+        try:
+            with_own_error(url)
+        except RuntimeError:
+            json.loads("a bad row")
+
+    def with_hidden_context(url):
+        try:
+            with_own_error(url)
+        except RuntimeError:
+            raise ValueError("a bad row") from None
+
+    with serving(429) as url:
+        errors = [raised_by(get, url) for get in (with_fallback, with_hidden_context)]
+    for error in errors:
+        assert reply_of(error) == reply_of(unpack_exception(pack_exception(error))) == NO_REPLY
