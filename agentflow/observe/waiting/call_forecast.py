@@ -5,11 +5,11 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Iterator
-from statistics import fmean
+from statistics import correlation, fmean, linear_regression, median
 from typing import Final, Literal, NamedTuple
 
 from agentflow.core.control.commands import TaskOptions
-from agentflow.observe.waiting.call_history import FunctionCalls, weight_of
+from agentflow.observe.waiting.call_history import Call, FunctionCalls, weight_of
 
 LIKELY: Final = 0.5
 """A retry or a halving delays the end if at least this many calls are expected to need it."""
@@ -19,6 +19,15 @@ ASSUMED_CALLS: Final = 1
 
 MAX_RETRIES: Final = 100
 """The forecast ends after so many."""
+
+MIN_TREND_CALLS: Final = 8
+TREND_ERRORS: Final = 4
+"""A trend needs so many calls, and a slope of so many standard errors."""
+
+TREND_REACH: Final = 3
+"""It is assumed to last for at most so many times the tasks in which it was seen."""
+
+UNUSUAL_FACTOR: Final = 5
 
 TOLERANCE: Final = 1.1
 LATENCY_SECS: Final = 0.5
@@ -50,17 +59,19 @@ class _Step(NamedTuple):
 class CallForecast:
     """What the recent calls of a function say about its next ones.
 
-    Two things may be unknown: whether a failed call fails again, and whether fewer rows take less time. `is_hopeful` chooses
-    the quicker answer to both.
+    Three things may be unknown: whether a failed call fails again, whether fewer rows take less time, and whether a trend in
+    the durations lasts for the `tasks_left`. `is_hopeful` chooses the quicker answer to each.
     """
 
-    def __init__(self, calls: FunctionCalls, *, is_hopeful: bool) -> None:
+    def __init__(self, calls: FunctionCalls, tasks_left: int, *, is_hopeful: bool) -> None:
         self._is_hopeful = is_hopeful
         sizes = [call.size for call in calls.succeeded]
         self._small, self._large = min(sizes), max(sizes)
         self._small_secs = fmean(call.unit_secs for call in calls.succeeded if call.size == self._small)
         self._durations = sorted(call.unit_secs for call in calls.succeeded if call.size == self._large)
         self._large_secs = fmean(self._durations)
+        trend = _trend([call for call in calls.succeeded if call.size == self._large], tasks_left)
+        self._trend = min(trend, 1.0) if is_hopeful else max(trend, 1.0)
         usual_secs = sum(call.weight * self._unit_secs(call.size) for call in calls.failed)
         self._failure_factor = sum(call.secs for call in calls.failed) / usual_secs if usual_secs else 1.0
         self._failing = _failing_shares(calls, unknown=0.0 if is_hopeful else 1.0)
@@ -83,6 +94,11 @@ class CallForecast:
     def is_overdue(self, options: TaskOptions, size: int, elapsed: float) -> bool:
         """Return whether a running call has taken clearly longer than all that have ended."""
         return elapsed > TOLERANCE * self._durations[-1] * self._scale(options, size) + LATENCY_SECS
+
+    def is_unusual(self, options: TaskOptions, size: int, elapsed: float) -> bool:
+        """Return whether a running call is overdue, or has taken far longer than most that have ended."""
+        far_longer = UNUSUAL_FACTOR * median(self._durations) * self._scale(options, size) + LATENCY_SECS
+        return elapsed > far_longer or self.is_overdue(options, size, elapsed)
 
     def remaining_secs(self, options: TaskOptions, size: int, elapsed: float) -> float:
         """Return the mean time that a running call has left, going by the calls that took longer than it has so far."""
@@ -109,7 +125,11 @@ class CallForecast:
                 count *= 2
             failing = self._failing[step.kind]
             if position or not is_running:
-                secs = self.secs(options, step.size) * (1 - failing + failing * self._failure_factor)
+                secs = (
+                    self._trend
+                    * self.secs(options, step.size)
+                    * (1 - failing + failing * self._failure_factor)
+                )
                 calls += count
                 busy_secs += count * secs
                 if count >= LIKELY or not position:
@@ -119,6 +139,20 @@ class CallForecast:
 
     def _scale(self, options: TaskOptions, size: int) -> float:
         return self.secs(options, size) / self._large_secs if self._large_secs else 1.0
+
+
+def _trend(calls: list[Call], tasks_left: int) -> float:
+    """Return by what factor the remaining calls take longer than these, if durations clearly change with the position."""
+    tasks, secs = [call.task for call in calls], [call.unit_secs for call in calls]
+    if len(set(tasks)) < MIN_TREND_CALLS or math.isclose(min(secs), max(secs), rel_tol=0.01):
+        return 1.0
+    explained = correlation(tasks, secs) ** 2
+    if explained * (len(calls) - 2) < TREND_ERRORS**2 * (1 - explained):  # the t-test of a slope
+        return 1.0
+    slope, intercept = linear_regression(tasks, secs)
+    # A slight drift, as of a machine that warms up, would otherwise dominate a long map.
+    reach = min(tasks_left / 2, TREND_REACH * (max(tasks) - min(tasks)))
+    return max(0.0, intercept + slope * (max(tasks) + reach)) / fmean(secs)
 
 
 def _failing_shares(calls: FunctionCalls, unknown: float) -> dict[str, float]:

@@ -15,22 +15,22 @@ RECENT_CALLS: Final = 100
 MAX_NEW_ROWS: Final = 1000
 """Of the attempts that have ended since the last look, only so many are read. The cluster's loop is waiting."""
 
-SLOWDOWN: Final = 10
-SLOW_SECS: Final = 0.5
-"""A call that takes this long, and so many times as long as any recent one, shows that the earlier ones were different."""
-
 OUTAGE_CALLS: Final = 4
 """So many first calls that fail in a row are taken for an outage, whose end nobody knows."""
+
+BLOCK_HALVES: Final = 6
+"""So many halves that fail in a row show many bad rows. Nobody knows whether halving will find good ones or give up."""
 
 _FAILURES: Final = (AttemptState.FAILED, AttemptState.TIMED_OUT)
 
 
 class Call(NamedTuple):
-    """The duration of a call, its number of rows, and the `weight_of` its task."""
+    """The duration of a call, its number of rows, and the `weight_of` and the position of its task."""
 
     secs: float
     size: int
     weight: float
+    task: int
 
     @property
     def unit_secs(self) -> float:
@@ -72,41 +72,42 @@ class FunctionCalls:
         self.retries = deque[bool](maxlen=RECENT_CALLS)
         self.halves = deque[bool](maxlen=RECENT_CALLS)
         self.first_success_at = math.inf
-        self._failed_in_a_row = 0
-        self._successes_to_await = 0
+        self._firsts_failed_in_a_row = 0
+        self._halves_failed_in_a_row = 0
+        self._successes_since_wait: float = math.inf
 
     @property
     def is_known(self) -> bool:
         """Whether these calls say anything about the next ones."""
-        return bool(self.succeeded) and self._failed_in_a_row < OUTAGE_CALLS and not self._successes_to_await
+        is_failing = (
+            self._firsts_failed_in_a_row >= OUTAGE_CALLS or self._halves_failed_in_a_row >= BLOCK_HALVES
+        )
+        return bool(self.succeeded) and not is_failing and self._successes_since_wait >= RECENT_CALLS
 
     def add_success(self, call: Call, kind: deque[bool]) -> None:
         """Note a call that has returned. `kind` is one of `firsts`, `retries` and `halves`."""
-        has_recovered = self._failed_in_a_row >= OUTAGE_CALLS or self._successes_to_await == RECENT_CALLS
-        if has_recovered:
+        has_recovered = self._firsts_failed_in_a_row >= OUTAGE_CALLS or self._successes_since_wait == 0
+        if has_recovered and kind is not self.halves:
             for outcomes in (self.firsts, self.retries, self.halves):
                 outcomes.clear()
             # The service was to blame, so the calls that have failed will probably pass now.
             self.retries += [False] * OUTAGE_CALLS
-        if call.secs > SLOW_SECS and all(
-            call.unit_secs > SLOWDOWN * each.unit_secs for each in self.succeeded
-        ):
-            self.succeeded.clear()
-        self._failed_in_a_row = 0
-        self._successes_to_await = max(0, self._successes_to_await - 1)
+        self._firsts_failed_in_a_row = 0
+        self._halves_failed_in_a_row = 0
+        self._successes_since_wait += 1
         self.succeeded.append(call)
         kind.append(False)
 
     def add_failure(self, call: Call, kind: deque[bool]) -> None:
         """Note a call that has failed."""
-        if kind is self.firsts:  # a bad row fails many further calls in a row
-            self._failed_in_a_row += 1
+        self._firsts_failed_in_a_row += kind is self.firsts
+        self._halves_failed_in_a_row += kind is self.halves
         self.failed.append(call)
         kind.append(True)
 
     def add_request_to_wait(self) -> None:
         """Note a `Retry-After` or a `NotYet`. They tend to recur, and nobody knows when."""
-        self._successes_to_await = RECENT_CALLS
+        self._successes_since_wait = 0
 
 
 class CallHistory:
@@ -153,12 +154,13 @@ class CallHistory:
         calls.first_success_at = min(calls.first_success_at, rows.assigned + totals.secs)
         size = rows.completed.attempts[-1] - rows.batch + 1 if run.option(rows.task).joint else 1
         calls.add_success(
-            Call(size * totals.secs / len(rows), size, weight_of(run.option(rows.task))), calls.firsts
+            Call(size * totals.secs / len(rows), size, weight_of(run.option(rows.task)), rows.task),
+            calls.firsts,
         )
 
     def _read_call(self, run: RunState, row: AttemptRow, size: int) -> None:
         calls = self.functions[function_of(run, row.task)]
-        call = Call(size * (row.finished - row.started), size, weight_of(run.option(row.task)))
+        call = Call(size * (row.finished - row.started), size, weight_of(run.option(row.task)), row.task)
         if row.number == 1 or not (row.task in self._latest_sizes or row.task in run.half_of):
             kind = calls.firsts
         else:

@@ -22,6 +22,12 @@ from agentflow.observe.waiting.call_history import Function, function_of
 MAX_PATH_TASKS: Final = 2000
 """With more tasks left, the dependencies are not followed. The measured pace includes their effect so far."""
 
+STRAGGLER_SHARE: Final = 1 / 3
+"""An overdue call may decide the end once it has taken this share of the time that is left."""
+
+UNUSUAL_SHARE: Final = 0.2
+"""If a larger share of the running calls take unusually long, the finished ones say little about the rest."""
+
 _UNSETTLED: Final = bytes([state not in SETTLED for state in range(256)])
 
 _UNKNOWN_KINDS: Final = (TaskKind.EXPAND, TaskKind.INPUT)
@@ -62,11 +68,13 @@ def secs_left(
     """Return the seconds left under these forecasts of the functions, or None if a running call contradicts them."""
     remaining = {}
     overdue = []
+    unusual = 0
     spread_secs = 0.0
     for call in outlook.running:
         forecast, options = forecasts[call.group.function], run.options[call.group.option]
         remaining[call.task] = forecast.remaining_secs(options, call.stage.size, call.elapsed)
         spread_secs = max(spread_secs, forecast.spread_secs(options))
+        unusual += forecast.is_unusual(options, call.stage.size, call.elapsed)
         if forecast.is_overdue(options, call.stage.size, call.elapsed):
             overdue.append(call)
     costs = list(_costs(run, outlook, forecasts, remaining))
@@ -80,8 +88,8 @@ def secs_left(
     path_secs += mean_secs * max(each.straggler_factor(min(at_once, calls)) for each in forecasts.values())
     secs = max(work_secs, path_secs) + min(work_secs, path_secs) / 2
     # Near the end of uneven calls, one of them decides, and nobody knows how long it takes.
-    hangs_on_one_call = spread_secs > secs or any(3 * call.elapsed > secs for call in overdue)
-    have_calls_changed = 2 * len(overdue) > len(outlook.running)
+    hangs_on_one_call = spread_secs > secs or any(call.elapsed > STRAGGLER_SHARE * secs for call in overdue)
+    have_calls_changed = unusual > UNUSUAL_SHARE * len(outlook.running)
     return None if hangs_on_one_call or have_calls_changed else secs
 
 

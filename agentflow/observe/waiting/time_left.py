@@ -15,7 +15,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.runs import RunState, StateCode
 from agentflow.ids import AttemptId
 from agentflow.observe.waiting.call_forecast import CallForecast
-from agentflow.observe.waiting.call_history import CallHistory
+from agentflow.observe.waiting.call_history import CallHistory, Function
 from agentflow.observe.waiting.run_forecast import (
     MAX_PATH_TASKS,
     RunningCall,
@@ -37,7 +37,10 @@ SHORT_SECS: Final = 0.1
 START_SECS: Final = 0.3
 """The start of a running call may have been this much later than it seems."""
 
-MAX_DOUBT: Final = 2.5
+EARLY_SHARE: Final = 0.25
+"""The calls that have ended count only if at most this share as many have been running all the time."""
+
+MAX_DOUBT: Final = 2.0
 """There is no estimate if the worst case takes longer than the best by this factor."""
 
 MAX_OPTIONS: Final = 1000
@@ -98,9 +101,12 @@ class TimeLeft:
         if at_once is None:
             return None
         outlook = outlook_of(plane, run, groups, running, now)
-        functions = {group.function: self._history.functions[group.function] for group in groups}
-        hopeful = {each: CallForecast(calls, is_hopeful=True) for each, calls in functions.items()}
-        cautious = {each: CallForecast(calls, is_hopeful=False) for each, calls in functions.items()}
+        left = Counter[Function]()
+        for group, count in groups.items():
+            left[group.function] += count
+        functions = self._history.functions
+        hopeful = {each: CallForecast(functions[each], left[each], is_hopeful=True) for each in left}
+        cautious = {each: CallForecast(functions[each], left[each], is_hopeful=False) for each in left}
         best = secs_left(plane, run, outlook, hopeful, at_once, now)
         worst = secs_left(plane, run, outlook, cautious, at_once, now)
         if best is None or worst is None or worst > MAX_DOUBT * best:
@@ -115,7 +121,9 @@ class TimeLeft:
             for call in running
             if now - call.elapsed < functions[call.group.function].first_success_at - START_SECS
         )
-        return any(4 * count > len(functions[function].succeeded) for function, count in early.items())
+        return any(
+            count > EARLY_SHARE * len(functions[function].succeeded) for function, count in early.items()
+        )
 
     # --- how many calls run at once -------------------------------------------------------------------------
 

@@ -126,7 +126,6 @@ OTHERS = {
     "a slow second stage": lambda sim, rng: stages(sim, 1, 6),
     "a narrow second stage": lambda sim, rng: stages(sim, 2, 0.5, max_running=1),
     "a batched second stage": lambda sim, rng: stages(sim, 3, 5, batch_size=2),
-    "a slow last task": lambda sim, rng: slow_last_task(sim),
     "an outage of the service": lambda sim, rng: sim.map(
         down_between(sim, 3, 20, OSError), range(400), retries=20, duration=2, backoff=af.Backoff(base_secs=1)
     ),
@@ -179,7 +178,29 @@ def test_a_plain_run_has_a_true_estimate_for_most_of_the_time(name):
 def test_any_other_estimate_is_true_for_nine_tenths_of_the_time(name, seeds):
     shown, near = shares([look for seed in seeds for look in watch(OTHERS[name], seed)])
     assert near >= 0.9
-    assert shown > 0.15 or name == "a slow last task"
+    assert shown > 0.15
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda sim, rng: slow_last_task(sim),
+        lambda sim, rng: sim.map(time.sleep, [0.2 + 0.03 * at for at in range(250)]),
+        lambda sim, rng: sim.map(time.sleep, [7.7 - 0.03 * at for at in range(250)]),
+        lambda sim, rng: sim.map(time.sleep, [15 if rng.random() < 0.1 else 0.5 for _ in range(300)]),
+        lambda sim, rng: sim.map(picky(set(range(100, 300))), range(400), batch_size=16, duration=2),
+    ],
+    ids=[
+        "a slow last task",
+        "rising durations",
+        "falling durations",
+        "two kinds of calls",
+        "a block of bad rows",
+    ],
+)
+def test_a_run_whose_end_cannot_be_foreseen_has_a_false_estimate_for_at_most_a_tenth_of_its_time(make):
+    shown, near = shares(watch(make, seed=1))
+    assert shown * (1 - near) <= 0.1
 
 
 def test_a_straggler_is_not_said_to_end_at_once():
