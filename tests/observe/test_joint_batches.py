@@ -139,7 +139,12 @@ def test_the_calls_of_a_halved_row_add_up(sim):
     [
         (broken, "Halving stops when 32 halves have failed since the last successful call"),
         (lambda items: None, "A batch is not halved after such an error"),
-        (lambda items: [0], "too few other rows had succeeded"),
+        (lambda items: [0], "no other row had succeeded"),
+        (
+            lambda items: items if 0 in items else [0] * 32,
+            "a half would pass if the function always returns that many",
+        ),
+        (lambda items: items if 0 in items else [], "Halving stops when 32 halves have failed"),
     ],
 )
 def test_a_row_that_failed_with_others_says_why_it_is_not_alone(sim, fn, why):

@@ -14,8 +14,9 @@ STATED_BOUND = 32
 class Service:
     """Rejects any request with a bad row, and all requests during its outages, which are counted in requests."""
 
-    def __init__(self, bad, outages, outage_error):
-        self.bad, self.outages, self.outage_error = bad, outages, outage_error
+    def __init__(self, bad, outages, outage_error, bad_error=ValueError):
+        self.bad, self.outages = bad, outages
+        self.outage_error, self.bad_error = outage_error, bad_error
         self.log = []
 
     def answer(self, rows):
@@ -24,7 +25,7 @@ class Service:
         if is_down:
             raise self.outage_error()
         if not self.bad.isdisjoint(rows):
-            raise ValueError("a bad row")
+            raise self.bad_error()
         return [-row for row in rows]
 
 
@@ -34,6 +35,10 @@ def unknown_error():
 
 def overloaded():
     return HTTPError("http://127.0.0.1/", 503, "Service Unavailable", {}, None)
+
+
+def forbidden():
+    return HTTPError("http://127.0.0.1/", 403, "Forbidden", {}, None)
 
 
 def bad_rows(rng, count):
@@ -113,3 +118,38 @@ def test_batches_that_fail_in_an_outage_are_answered_in_the_same_run_if_it_ends_
     service = Service(set(), [range(2, 30)], unknown_error)
     results = submit(service, 400, slots=1, batch_size=8).result()
     assert sum(results[row] != -row for row in range(400)) <= STATED_BOUND // 2  # only rows that stood alone
+
+
+def stream(service, count, slots, **options):
+    def ask(rows):
+        return service.answer(rows)
+
+    sim = af.Simulation(masters=1, workers=1, max_tasks=slots, seed=1)
+    return list(sim.imap(ask, range(count), duration=1, return_exceptions=True, **options))
+
+
+@pytest.mark.parametrize("slots", [1, 4])
+def test_the_runs_of_imap_share_the_bound(slots):
+    service = Service(set(), [range(1, 10**6)], unknown_error)
+    stream(service, 40 * 32, slots, batch_size=32)
+    assert len(service.log) <= 40 + STATED_BOUND + 40
+
+
+@pytest.mark.parametrize("slots", [1, 4])
+@pytest.mark.parametrize("bad_error", [ValueError, forbidden])
+def test_imap_loses_no_good_row_beside_scattered_bad_ones_or_a_block(slots, bad_error):
+    bad = {*range(7, 700, 200), *range(300, 370)}
+    results = stream(Service(bad, [], None, bad_error), 700, slots, batch_size=32)
+    assert {row for row in range(700) if results[row] != -row} == bad
+
+
+def test_a_flagged_batch_waits_for_the_batches_whose_inputs_are_still_computed():
+    service, flow = Service({3}, [], None, forbidden), af.Workflow()
+    rows = flow.map(
+        lambda rows: service.answer(rows),
+        flow.map(abs, range(32), duration=5),
+        batch_size=8,
+        return_exceptions=True,
+    )
+    results = af.Simulation(masters=1, workers=1, seed=1).submit(flow).result(rows)
+    assert [row for row in range(32) if results[row] != -row] == [3]

@@ -222,6 +222,7 @@ class RunManager:
             tick=tick,
             caching=caching,
             plan=plan,
+            repeats=repeats,
             is_reusable=is_reusable and repeats is None,
             failing=None
             if repeats is None
@@ -411,6 +412,9 @@ class RunManager:
         if found.at_risk:
             presumed_stored = tuple(table.position[name] for name in found.at_risk if name not in found.taken)
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
+        if request.repeats is not None and any(options.joint for options in command.options):
+            request.repeats.job_key = request.repeats.job_key or key
+            command = msgspec.structs.replace(command, job=request.repeats.job_key)
         table.about = (request.flow, code.marks)
         table.traceparent = traceparent
         return self._finalize(command, request.tick), table
@@ -947,6 +951,7 @@ class _Request(NamedTuple):
     """That of the cluster when the submission began."""
     plan: Plan | None
     """The cache's keys and hits, if the cluster has a cache."""
+    repeats: Repeats | None
     is_reusable: bool
     """Whether the user gets the run, and so may pass it as `reuse=`."""
     failing: FailingJob | None

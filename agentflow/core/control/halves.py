@@ -28,8 +28,13 @@ def queue_halves(tables: Tables, run: RunState, rows: list[FailedRow]) -> list[i
     return [half[0].task for half in halves]
 
 
+def fail_rows(tables: Tables, run: RunState, rows: list[FailedRow]) -> None:
+    """Fail rows with the error of their batch."""
+    for row in rows:
+        task_life.fail(tables, run, row.task, row.error)
+
+
 def fail_all(tables: Tables, run: RunState, halving: Halving) -> None:
-    """Fail the rows that are aside, each with the error of its batch."""
+    """Fail all rows that are aside."""
     for batch in list(halving.aside):
-        for row in take_batch(run, halving, batch):
-            task_life.fail(tables, run, row.task, row.error)
+        fail_rows(tables, run, take_batch(run, halving, batch))

@@ -8,25 +8,27 @@ example, if `c` is bad:
 
 Halving a batch of n bad rows takes 2 * n - 2 calls, and a bug, a wrong key or an outage makes all rows bad.
 
-Law: between two successful calls of a function in a run, at most `Rules.failed_halves` halves fail, not counting retries.
+Law: between two successful calls of a function, at most `Rules.failed_halves` halves fail, not counting retries. That holds
+for a run, or for all runs of a `job` together, each of which may then still try one row.
 
-Only a success tells bad rows from an outage, so those calls are spent where one is likely; see `_choose`. Half of them are
+Only a success tells bad rows from an outage, so those calls are spent where one is likely; see `_Search.choose`. Half of them are
 spent at once. The others are kept until the map has no other calls left, since one of those may succeed without them. When
 all are spent, the rows that are aside fail with the errors of their batches.
 
-Invariant: while rows are aside, a call of their map is queued, running or due for a retry. So they never wait for ever.
+Invariant: while rows are aside, a call of their run or job is queued, running or due for a retry. So they never wait for ever.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
 from agentflow.core.control import blind_halving
 from agentflow.core.control.commands import AttemptState
-from agentflow.core.control.halves import fail_all, queue_halves, take_batch
-from agentflow.core.control.joint_batches import are_of_one_map, pending_row, row_in_state
-from agentflow.core.control.runs import SETTLED, FailedRow, Halving, RunState, StateCode
+from agentflow.core.control.halves import fail_all, fail_rows, queue_halves, take_batch
+from agentflow.core.control.joint_batches import are_of_one_map, row_in_state, waits_for_rows
+from agentflow.core.control.runs import SETTLED, FailedRow, Halving, RunState, StateCode, Streak
 from agentflow.core.control.tables import Tables
 from agentflow.ids import AttemptId
 
@@ -50,12 +52,25 @@ def halve_failed_batches(tables: Tables) -> None:
             tables.runs_with_rows_aside.remove(run_id)
 
 
-def begin_again(run: RunState) -> None:
+def begin_again(tables: Tables, run: RunState) -> None:
     """Allow further halvings without a success, because the user retries tasks of a run."""
     for function, halving in run.halvings.items():
         if run.rules.bounds_halving:  # the halves that have failed since the last look must not count later
-            _read_history(run, function, halving)
-        halving.count = 0
+            _Search(tables, run, function).streak.failed_halves = 0
+        else:
+            halving.count = 0
+
+
+def hand_over(tables: Tables, run: RunState) -> None:
+    """Keep what a run has added to the streak of its job, because it is about to be forgotten."""
+    runs = _runs_of_job(tables, run)
+    streak = _halving_of(runs[0], 0).streak  # such a run has one function
+    if run.halvings.get(0, Halving()).attempts_seen:
+        _read_history(run, 0, streak)
+    elif run.counts[StateCode.COMPLETED]:  # nothing was halved meanwhile, so the history need not be read
+        streak = _halving_of(runs[0], 0).streak = Streak(has_succeeded=True)
+    if runs[0] is run and len(runs) > 1:
+        _halving_of(runs[1], 0).streak = streak
 
 
 def give_up(tables: Tables, run: RunState) -> None:
@@ -65,98 +80,174 @@ def give_up(tables: Tables, run: RunState) -> None:
 
 
 def _advance(tables: Tables, run: RunState, function: int, halving: Halving) -> None:
-    _read_history(run, function, halving)
+    if not halving.aside:
+        return
+    search, bound = _Search(tables, run, function), run.rules.failed_halves
     while halving.aside:
-        # A half may also end without a call: it is skipped, or waits for a lost input.
-        halving.latest = {task: None for task in halving.latest if _is_due(run, task)}
-        may_fail = halving.count + len(halving.latest) + 2
-        is_early = may_fail <= run.rules.failed_halves // 2
+        open_halves = search.count_open_halves()
+        may_fail = search.streak.failed_halves + open_halves + 2
+        is_early = may_fail <= bound // 2
         # Halving several batches at once is faster, but one at a time reaches small halves with fewer calls.
-        if halving.latest and not (is_early and halving.has_succeeded):
+        if open_halves and not (is_early and search.streak.has_succeeded):
             return
-        if not is_early and _expects_other_calls(tables, run, halving):
+        if not is_early and search.expects_other_calls():
             return
-        batch = _choose(run, halving) if may_fail <= run.rules.failed_halves else None
+        batch = search.choose() if may_fail <= bound else None
         if batch is not None:
-            halving.latest.update(dict.fromkeys(queue_halves(tables, run, take_batch(run, halving, batch))))
-        elif _expects_other_calls(tables, run, halving):
+            _halve(tables, run, halving, take_batch(run, halving, batch))
+        elif search.expects_other_calls():
             return
-        else:
+        elif not (run.job and _try_last_row(tables, run, halving, search.streak)):
             fail_all(tables, run, halving)
+
+
+def _try_last_row(tables: Tables, run: RunState, halving: Halving, streak: Streak) -> bool:
+    """Call one row alone, once in each run of a job that has reached its bound. Return whether it was queued.
+
+    A job cannot wait for its end, nor be retried. Without this, no batch after a block of bad rows might be halved again.
+    """
+    rows = next(reversed(halving.aside.values()))
+    last = rows[-1]
+    is_eligible = run.state[last.task] == StateCode.RETRYING and not awaits_success(run, streak, last)
+    # With one result for any batch, it would pass.
+    if run.half_of or len(rows) == 1 or not is_eligible or last.error.wrong_count == 1:
+        return False
+    halving.open_halves.update(dict.fromkeys(queue_halves(tables, run, [rows.pop()])))
+    return True
+
+
+def _halve(tables: Tables, run: RunState, halving: Halving, rows: list[FailedRow]) -> None:
+    if not rows:
+        return
+    count, half_sizes = rows[0].error.wrong_count, (len(rows) // 2, len(rows) - len(rows) // 2)
+    was_near_miss = run.half_of.get(rows[0].task) in halving.near_misses
+    is_near_miss = was_near_miss or (count is not None and count > max(half_sizes))
+    # A function may return so many results for any batch, such as one mean or one apology. That half would pass with them.
+    if count and count in half_sizes and not is_near_miss:
+        fail_rows(tables, run, rows)
+        return
+    for first in queue_halves(tables, run, rows):
+        halving.open_halves[first] = None
+        if is_near_miss:
+            halving.near_misses[first] = None
+        else:
+            halving.near_misses.pop(first, None)
+
+
+class _Search:
+    """The halving of one function of a run, within one log entry. Creating it brings the streak up to date."""
+
+    def __init__(self, tables: Tables, run: RunState, function: int) -> None:
+        self._tables = tables
+        self._run = run
+        self._runs = _runs_of_job(tables, run)
+        self._halvings = [_halving_of(each, function) for each in self._runs]
+        self._own = run.halvings[function]
+        self.streak = self._halvings[0].streak
+        for each in self._runs:
+            _read_history(each, function, self.streak)
+
+    def count_open_halves(self) -> int:
+        """Return the number of halves that are yet to end."""
+        for run, halving in zip(self._runs, self._halvings, strict=True):
+            # A half may also end without a call: it is skipped, or waits for a lost input.
+            halving.open_halves = {task: None for task in halving.open_halves if _is_due(run, task)}
+        return sum(len(halving.open_halves) for halving in self._halvings)
+
+    def expects_other_calls(self) -> bool:
+        """Return whether the job, or the map whose batch has failed last, has calls whose success is worth waiting for."""
+        run = self._run
+        failed_batches = sum(len(halving.aside) for halving in self._halvings)
+        if not self.streak.has_succeeded and failed_batches >= run.rules.failed_halves:
+            return False  # it is probably a bug, which should not take the whole map to show
+        if run.job:
+            return any(_can_go_on(self._tables, each) for each in self._runs)
+        task = next(reversed(self._own.aside.values()))[0].task
+        states = StateCode.RUNNING, StateCode.READY, StateCode.PENDING
+        has_other_rows = any(row_in_state(run, task, state) is not None for state in states) or any(
+            are_of_one_map(run, task, other) for other in _backing_off(self._tables, run)
+        )
+        # Those rows may wait for inputs that are aside, or to fill a batch with such rows.
+        return has_other_rows and _can_go_on(self._tables, run)
+
+    def choose(self) -> AttemptId | None:
+        """Return the batch whose halving is likeliest to lead to a success, or None if none may be halved."""
+        recent = islice(reversed(self._own.aside.items()), CANDIDATES)
+        batches = {
+            batch: rows for batch, rows in recent if not awaits_success(self._run, self.streak, rows[0])
+        }
+        if not batches:
+            return None
+        # Bad rows often come in a block, as missing values do in a sorted table. The good rows are then at its ends.
+        at_ends = [batch for batch, rows in batches.items() if _is_at_end(self._run, rows)]
+        if at_ends:
+            return min(at_ends, key=lambda batch: len(batches[batch]))
+        # Small halves find good rows among many bad ones. A few large ones find a batch that lies between two blocks.
+        late_halves = self.streak.failed_halves - self._run.rules.failed_halves // 2
+        choose = max if 0 <= late_halves < LARGE_HALVES else min
+        return choose(batches, key=lambda batch: len(batches[batch]))
+
+
+def streak_of(tables: Tables, run: RunState, function: int) -> Streak:
+    """Return the streak that bounds the halving of a function of a run. It may lack the latest calls."""
+    return _runs_of_job(tables, run)[0].halvings.get(function, Halving()).streak
+
+
+def awaits_success(run: RunState, streak: Streak, row: FailedRow) -> bool:
+    """Return whether a row's error only `may_be_of_row`, and no other row has a result yet, not even from the cache."""
+    if not row.error.is_of_whole_call or streak.has_succeeded:
+        return False
+    return row_in_state(run, row.task, StateCode.COMPLETED) is None
+
+
+def _runs_of_job(tables: Tables, run: RunState) -> list[RunState]:
+    """Return the runs that share a streak with this one, oldest first."""
+    return [each for each in tables.runs.values() if each.job == run.job] if run.job else [run]
+
+
+def _halving_of(run: RunState, function: int) -> Halving:
+    if function not in run.halvings:
+        run.halvings[function] = Halving()
+    return run.halvings[function]
+
+
+def _read_history(run: RunState, function: int, streak: Streak) -> None:
+    """Take in the attempts that have ended since the last look. Ordinary completions thus need not know of halving."""
+    halving = run.halvings[function]
+    ended = run.history[halving.attempts_seen :]
+    halving.attempts_seen += len(ended)
+    for row in ended:
+        has_completed = row.state is AttemptState.COMPLETED
+        if row.task in halving.open_halves and (has_completed or row.state in _FAILURES):
+            del halving.open_halves[row.task]
+            streak.failed_halves += not has_completed
+        if has_completed and not row.is_cached and _is_row(run, row.task, function):
+            streak.has_succeeded = True
+            streak.failed_halves = 0
 
 
 def _is_due(run: RunState, task: int) -> bool:
     return task in run.half_of and run.state[task] not in SETTLED and run.state[task] != StateCode.PENDING
 
 
-def _read_history(run: RunState, function: int, halving: Halving) -> None:
-    """Take in the attempts that have ended since the last look. Ordinary completions thus need not know of halving."""
-    if not halving.attempts_seen:
-        halving.cached_rows = sum(
-            state == StateCode.COMPLETED and not run.tries[task] and _is_row(run, task, function)
-            for task, state in enumerate(run.state)
-        )
-    ended = run.history[halving.attempts_seen :]
-    halving.attempts_seen += len(ended)
-    for row in ended:
-        has_completed = row.state is AttemptState.COMPLETED
-        if row.task in halving.latest and (has_completed or row.state in _FAILURES):
-            del halving.latest[row.task]
-            halving.count += not has_completed
-        if not (has_completed and _is_row(run, row.task, function)):
-            continue
-        if row.is_cached:
-            halving.cached_rows += 1
-        else:
-            halving.count = 0
-            halving.has_succeeded = True
-            halving.batched_rows += row.batch != 0
-
-
 def _is_row(run: RunState, task: int, function: int) -> bool:
     return run.function(task) == function and run.option(task).joint is not None
 
 
-def _expects_other_calls(tables: Tables, run: RunState, halving: Halving) -> bool:
-    """Return whether the map whose batch has failed last has further calls, whose success is worth waiting for."""
-    if not halving.has_succeeded and len(halving.aside) >= run.rules.failed_halves:
-        return False  # it is probably a bug, which should not take the whole map to show
-    task = next(reversed(halving.aside.values()))[0].task
-    if row_in_state(run, task, StateCode.RUNNING) is not None:
+def _can_go_on(tables: Tables, run: RunState) -> bool:
+    """Return whether a run will make another call even if nothing is halved."""
+    if run.counts[StateCode.RUNNING] or next(_backing_off(tables, run), None) is not None:
         return True
-    # Queued rows may wait to fill a batch with others whose inputs are aside.
-    if row_in_state(run, task, StateCode.READY) is not None and pending_row(run, task) is None:
-        return True
-    return any(
-        delayed_run is run and run.state[other] == StateCode.RETRYING and are_of_one_map(run, task, other)
-        for _, _, delayed_run, other in tables.delayed
-    )
+    if not run.counts[StateCode.READY]:
+        return False
+    demands = {tables.queue.demand_of(options, run.level) for options in run.options}
+    return any(tables.queue.lanes_of(each) and not waits_for_rows(tables, each) for each in demands)
 
 
-def _choose(run: RunState, halving: Halving) -> AttemptId | None:
-    """Return the batch whose halving is likeliest to lead to a success, or None if none may be halved."""
-    recent = islice(reversed(halving.aside.items()), CANDIDATES)
-    batches = {batch: rows for batch, rows in recent if may_be_halved(run, halving, rows[0])}
-    if not batches:
-        return None
-    # Bad rows often come in a block, as missing values do in a sorted table. The good rows are then at its ends.
-    at_ends = [batch for batch, rows in batches.items() if _is_at_end(run, rows)]
-    if at_ends:
-        return min(at_ends, key=lambda batch: len(batches[batch]))
-    # Small halves find good rows among many bad ones. A few large ones find a batch that lies between two blocks.
-    late_calls = halving.count - run.rules.failed_halves // 2
-    choose = max if 0 <= late_calls < LARGE_HALVES else min
-    return choose(batches, key=lambda batch: len(batches[batch]))
-
-
-def may_be_halved(run: RunState, halving: Halving, row: FailedRow) -> bool:
-    """Return False for an error that only `may_be_of_row`, while nothing shows that the function can answer a batch."""
-    if not row.error.is_of_whole_call or row.task in run.half_of:
-        return True
-    # A function that always returns n results, such as one mean, passes with n items. So it would with halves of that size.
-    has_answered_batch = halving.batched_rows not in (0, row.error.wrong_count)
-    joint = run.option(row.task).joint
-    return has_answered_batch or (joint is not None and halving.cached_rows >= joint.size)
+def _backing_off(tables: Tables, run: RunState) -> Iterator[int]:
+    for _, _, delayed_run, task in tables.delayed:
+        if delayed_run is run and run.state[task] == StateCode.RETRYING:
+            yield task
 
 
 def _is_at_end(run: RunState, rows: list[FailedRow]) -> bool:

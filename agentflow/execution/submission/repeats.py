@@ -21,6 +21,8 @@ class Repeats:
     """
 
     def __init__(self, limit: float = math.inf) -> None:
+        self.job_key = ""
+        """The key of the job's first submission with `batch_size=`; see `SubmitRun.job`."""
         self._limit = limit
         self._counts: dict[bytes, int] = {}
         self._new: dict[bytes, int] = {}

@@ -89,8 +89,8 @@ def _failed_calls(run: RunState, error: str, *, is_refused: bool) -> FailedAttem
 
 
 def _is_in_progress(run: RunState, halving: Halving) -> bool:
-    # `latest` is brought up to date only while rows are aside.
-    return bool(halving.aside) or any(run.state[task] not in SETTLED for task in halving.latest)
+    # The open halves are brought up to date only while rows are aside.
+    return bool(halving.aside) or any(run.state[task] not in SETTLED for task in halving.open_halves)
 
 
 def _is_refusal(error: ErrorReport) -> bool:

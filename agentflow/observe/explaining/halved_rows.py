@@ -5,13 +5,15 @@ from __future__ import annotations
 from collections import Counter
 
 from agentflow._util.text import plural
+from agentflow.backends.joint_calls import rows_of_call
 from agentflow.core.control.commands import AttemptState, ErrorReport
-from agentflow.core.control.halving import may_be_halved
-from agentflow.core.control.runs import AttemptRow, RunState
+from agentflow.core.control.halving import awaits_success, streak_of
+from agentflow.core.control.runs import AttemptRow, FailedRow, RunState
+from agentflow.core.control.tables import Tables
 from agentflow.observe.explaining.findings import Finding, format_error, with_full_stop
 
 
-def waiting_to_be_halved(run: RunState, task: int) -> Finding | None:
+def waiting_to_be_halved(tables: Tables, run: RunState, task: int) -> Finding | None:
     """Report that a row is aside, if it is."""
     halving = run.halvings.get(run.function(task))
     if halving is None:
@@ -19,7 +21,7 @@ def waiting_to_be_halved(run: RunState, task: int) -> Finding | None:
     for rows in halving.aside.values():
         if row := next((row for row in rows if row.task == task), None):
             error = row.error
-            if not may_be_halved(run, halving, row):
+            if awaits_success(run, streak_of(tables, run, run.function(task)), row):
                 outlook = "It will be halved if another batch succeeds, since one item may then be the cause."
             else:
                 outlook = f"It is waiting to be halved, to find the items that fail. {_bound(run)}"
@@ -55,14 +57,17 @@ def calls_made(run: RunState, task: int) -> str:
     return f"{calls} ({', '.join(f'{count} {kind}' for kind, count in counts.items())})"
 
 
-def why_not_alone(run: RunState, task: int, last: AttemptRow, error: ErrorReport) -> str:
+def why_not_alone(tables: Tables, run: RunState, task: int, last: AttemptRow, error: ErrorReport) -> str:
     """Say why a row has failed together with others, or return "" if it has not."""
     if not last.batch or (last.state is AttemptState.FAILED and not error.shared_call):
         return ""
-    if error.may_be_of_row and task not in run.half_of:
-        return "Its batch was not halved, because too few other rows had succeeded to blame one item."
-    if error.is_of_whole_call and not error.may_be_of_row:
+    if error.is_of_whole_call and not (error.may_be_of_row and run.rules.bounds_halving):
         return "A batch is not halved after such an error."
+    if awaits_success(run, streak_of(tables, run, run.function(task)), FailedRow(task, 0, error)):
+        return "Its batch was not halved, because no other row had succeeded."
+    size = len(rows_of_call(run, last))
+    if error.wrong_count in (size // 2, size - size // 2):
+        return "Its batch was not halved further, because a half would pass if the function always returns that many."
     return f"{_bound(run)} So another item may be the cause."
 
 

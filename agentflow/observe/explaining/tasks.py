@@ -179,7 +179,7 @@ def _borrowing(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
 
 def _retrying(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     name = run.ids[task]
-    if halving := waiting_to_be_halved(run, task):
+    if halving := waiting_to_be_halved(snapshot.plane.tables, run, task):
         return halving
     due = min(
         (entry[0] for entry in snapshot.plane.tables.delayed if entry[2] is run and entry[3] == task),
@@ -457,22 +457,23 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
             f"cluster.attach({source_id!r}).retry({which}) computes it again; then run.retry() uses it.",
             {**facts, "source_run": source_id, "source_task": source_task},
         )
+    after = f" after {plural(tries, 'attempt')}" if tries else ""
+    in_company = ""
+    if tries and last is not None and error is not None and run.option(task).joint is not None:
+        after = f" after {calls_made(run, task)}"
+        in_company = why_not_alone(snapshot.plane.tables, run, task, last, error)
     deaths = run.deaths.get(task, 0)
     if deaths >= run.rules.poison_deaths or (error is not None and error.type == "PeerDown"):
         # run.rerun is not suggested: it would run the task in the kernel, and could kill that.
         is_silent = went_silent(text)  # in that case the error names the cause
         ask = "" if is_silent else " Does it run out of memory, crash its process, or block it?"
         why = error.message if error is not None and is_silent else text.removeprefix("TaskFailed: ")
+        calls = after if run.option(task).joint else ""
         return Finding(
             "poison",
-            f"{name!r} failed: {with_full_stop(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
+            f"{name!r} failed{calls}: {with_full_stop(why)}{ask} run.retry(tasks=[{name!r}]) tries again.",
             {**facts, "deaths": deaths, "is_silent": is_silent},
         )
-    after = f" after {plural(tries, 'attempt')}" if tries else ""
-    in_company = ""
-    if tries and last is not None and error is not None and run.option(task).joint is not None:
-        after = f" after {calls_made(run, task)}"
-        in_company = why_not_alone(run, task, last, error)
     failure = " ".join(filter(None, [f"{name!r} failed{after}: {with_full_stop(text)}", in_company]))
     if last is not None and last.state is AttemptState.TIMED_OUT:
         return Finding(

@@ -106,29 +106,27 @@ def test_a_403_or_a_wrong_length_is_halved_if_another_batch_succeeds_before_or_a
     assert failed(run) == [bad]
 
 
+@pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 8, 20])
+@pytest.mark.parametrize("size", [2, 3, 6, 16])
+def test_no_half_passes_because_the_function_always_returns_so_many_results(bench, size, count):
+    bench.workers(slots=1)
+    run = submit_map(bench, 2 * size, size)
+    complete(bench, take_calls(bench)[0])
+    while not run.done:
+        for call in take_calls(bench):
+            assert len(call) != count or count == size
+            fail(bench, call, wrong_length(count))
+    assert failed(run) == list(range(size, 2 * size))
+
+
 @DOUBTFUL
-def test_they_are_not_halved_if_only_a_single_row_has_succeeded(bench, error):
-    bench.workers()
-    run = submit_map(bench, 17, 8)
-    assert len(play(bench, bad=range(16), error=error)) == 3
-    assert failed(run) == list(range(16))
-
-
-def test_a_short_batch_that_happens_to_fit_a_constant_length_is_no_reason_to_halve(bench):
-    bench.workers()
-    submit_map(bench, 18, 8)
-    assert len(play(bench, bad=range(16), error=wrong_length(2))) == 3
-
-
-@DOUBTFUL
-@pytest.mark.parametrize(("hits", "failures"), [(8, 1), (1, 8)])
-def test_a_batch_of_cached_rows_counts_as_another_batch_that_has_succeeded(bench, error, hits, failures):
+def test_cached_rows_show_that_the_function_can_succeed(bench, error):
     bench.workers()
     flow = af.Workflow("rows")
-    flow.map(embed, range(8 + hits), id="row", batch_size=8)
-    run = submit(bench, flow, hits=[f"row[{8 + each}]" for each in range(hits)])
+    flow.map(embed, range(9), id="row", batch_size=8)
+    run = submit(bench, flow, hits=["row[8]"])
     play(bench, bad=[3], error=error)
-    assert len(failed(run)) == failures
+    assert failed(run) == [3]
 
 
 @DOUBTFUL
