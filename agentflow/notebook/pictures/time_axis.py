@@ -30,7 +30,7 @@ MIN_MESSAGE_PX: Final = 18.0
 """The minimum width of a typical message, if it can be reached within the limit on bands."""
 
 LONGEST_SHARE: Final = 0.25
-"""The maximum width of a typical message, as a fraction of the band."""
+"""The maximum width of a typical message, as a fraction of the band, unless the events would not span the band."""
 
 LONG: Final = 8.0
 """A message that takes this many times the typical latency may span a break."""
@@ -108,6 +108,29 @@ class Band(msgspec.Struct, frozen=True):
         piece = next((each for each in self.pieces if x <= each.x + each.wide), self.pieces[-1])
         return piece.start + (piece.end - piece.start) * (x - piece.x) / (piece.wide or 1.0)
 
+    def stretched(self, room: float) -> Band:
+        """Return the band widened to `room`. Its breaks keep their width, unless there is nothing else.
+
+        Examples
+        --------
+        >>> band = Band((Piece(0, 1, 0, 10), Piece(1, 9, 10, 40, quiet=True), Piece(9, 10, 50, 10)))
+        >>> [(piece.x, piece.wide) for piece in band.stretched(100).pieces]
+        [(0.0, 30.0), (30.0, 40), (70.0, 30.0)]
+        """
+        if len(self.pieces) == 1:
+            return Band((msgspec.structs.replace(self.pieces[0], wide=max(room, self.right)),), self.last)
+        factor, x, pieces = self.slack(room), 0.0, []
+        for piece in self.pieces:
+            wide = piece.wide if piece.quiet else piece.wide * factor
+            pieces.append(msgspec.structs.replace(piece, x=x, wide=wide))
+            x += wide
+        return Band(tuple(pieces), self.last)
+
+    def slack(self, room: float) -> float:
+        """Return the factor by which the scale must grow to fill `room`; at least 1."""
+        to_scale = sum(piece.wide for piece in self.pieces if not piece.quiet)
+        return 1.0 + max(0.0, room - self.right) / to_scale if to_scale else 1.0
+
     def ticks(self, apart: float = TICK_PX) -> list[Tick]:
         """Return ticks at round times, at least `apart` pixels apart. A burst too short for one uses a finer step."""
         true = [piece for piece in self.pieces if not piece.quiet and piece.end > piece.start]
@@ -176,7 +199,7 @@ def strip(start: float, end: float, instants: Iterable[float], usual: float, sca
     start, end : float
         The interval, in seconds.
     instants : iterable of float
-        The times of events.
+        The times of events, with the nearest one on each side, so that a part of a burst is not taken for idle.
     usual : float
         The typical message latency. A few times this without an event counts as idle.
     scale : float
@@ -188,8 +211,7 @@ def strip(start: float, end: float, instants: Iterable[float], usual: float, sca
     >>> [round(piece.wide) for piece in band.pieces]
     [40, 66, 40, 16, 40]
     """
-    known = sorted(at for at in instants if start <= at <= end)
-    gaps = _gaps(busy_times(known, usual), start, end)
+    gaps = _gaps(busy_times(sorted(instants), usual), start, end)
     pieces = _laid(gaps, start, end, scale, GAP_PX + BURST_PX, GAP_PX, GAP_PX + BURST_PX / 2)
     return Band(pieces)
 
@@ -297,7 +319,12 @@ def _pieces(
         return (Piece(start, end, 0.0, float(room)),)
     scale, most = _scale(spans, start, end, room, usual)
     narrow, longest = most * BREAK_SHARE, most * BREAK_THRESHOLD
-    highest = max(LONGEST_SHARE * room / usual, room / (end - start))
+    # However few the events are, they span the band: the waits before and after them get no more than a break.
+    outer = [(a, b) for a, b in gaps if a == start or b == end]
+    active = end - start - _total(outer)
+    has_extent = len(gaps) > len(outer) or any(start <= a < b <= end for a, b in spans)
+    spanning = (room - len(outer) * most) / active if has_extent else 0.0
+    highest = max(LONGEST_SHARE * room / usual, room / (end - start), spanning)
     if scale > highest:
         # Messages do not need all the width, so the idle intervals get the rest.
         scale = highest

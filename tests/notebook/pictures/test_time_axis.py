@@ -52,3 +52,9 @@ def test_ticks_are_round_and_stand_apart():
     ticks = band.ticks()
     assert all(len(tick.label) <= 8 and tick.label.endswith(" ms") for tick in ticks)
     assert all(b.x - a.x >= 50 for a, b in itertools.pairwise(ticks))
+
+
+@pytest.mark.parametrize("sent", [0.0, 0.5, 0.99])
+def test_one_message_and_a_long_wait_leave_most_of_the_width_to_the_message(sent):
+    [band] = axis(0, 1, [(sent, sent), (sent, sent + 0.01)], 800)
+    assert band.x(sent + 0.01) - band.x(sent) > 600

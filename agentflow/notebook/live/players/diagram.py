@@ -239,7 +239,7 @@ def typical_latency(sim: Any) -> float:
 # --- choosing the visible time range ------------------------------------------------------------------------
 
 MESSAGE_PX: Final = (28.0, 170.0)
-"""The minimum and maximum width of a typical message, before zooming."""
+"""The minimum and maximum width of a typical message, before zooming and before a short run is stretched."""
 
 GROWTH: Final = 0.7
 """The fraction of the width to fill at first when more events are expected."""
@@ -295,27 +295,42 @@ class TimeWindow:
         """
         if not instants:
             return Band((Piece(0.0, max(horizon, usual), 0.0, room),))
-        if self._frame is not None:
-            band = self._strip(self._frame, instants, usual, horizon)
-            # The end of a range belongs to the next range.
-            inside = band.start <= at and (at < band.end or self._frame.end is None)
-            if inside and band.right <= room + 1:
-                return band
-        width = room * GROWTH if grows else room
-        self._frame = fitted(busy_times(instants, usual), usual, at, width, self.zoom)
-        band = self._strip(self._frame, instants, usual, horizon)
-        breaks = sum(piece.wide for piece in band.pieces if piece.quiet)
-        larger = self._frame.scale * (width - breaks) / max(1.0, band.right - breaks)
-        if larger > self._frame.scale:
-            scale = max(self._frame.scale, min(larger, MESSAGE_PX[1] * self.zoom / usual))
-            self._frame = msgspec.structs.replace(self._frame, scale=scale)
-            band = self._strip(self._frame, instants, usual, horizon)
-        return band
+        if self._frame is None or not _holds(self._frame, instants, usual, at, horizon, room):
+            self._frame = self._fit(instants, usual, at, horizon, room, grows=grows)
+        band = _strip(self._frame, instants, usual, horizon)
+        # While events are added, the scale stays fixed so that the earlier ones do not move.
+        return band if grows else band.stretched(room)
 
-    def _strip(self, frame: Frame, instants: Sequence[float], usual: float, horizon: float) -> Band:
-        end = horizon if frame.end is None else min(frame.end, horizon)
-        first, last = bisect.bisect_left(instants, frame.start), bisect.bisect_right(instants, end)
-        return strip(frame.start, max(end, frame.start + usual), instants[first:last], usual, frame.scale)
+    def _fit(
+        self, instants: Sequence[float], usual: float, at: float, horizon: float, room: float, *, grows: bool
+    ) -> Frame:
+        width = room * GROWTH if grows else room
+        bursts, zoom = busy_times(instants, usual), self.zoom
+        if zoom > 1 and not grows:
+            # The user magnifies what was shown, which may have been stretched.
+            zoom *= _strip(fitted(bursts, usual, at, width, 1.0), instants, usual, horizon).slack(width)
+        frame = fitted(bursts, usual, at, width, zoom)
+        filling = frame.scale * _strip(frame, instants, usual, horizon).slack(width)
+        scale = max(frame.scale, min(filling, MESSAGE_PX[1] * zoom / usual))
+        return msgspec.structs.replace(frame, scale=scale)
+
+
+def _holds(
+    frame: Frame, instants: Sequence[float], usual: float, at: float, horizon: float, room: float
+) -> bool:
+    """Return whether a range has the cursor, and fits into the picture."""
+    band = _strip(frame, instants, usual, horizon)
+    # The end of a range belongs to the next range.
+    has_cursor = band.start <= at and (at < band.end or frame.end is None)
+    return has_cursor and band.right <= room + 1
+
+
+def _strip(frame: Frame, instants: Sequence[float], usual: float, horizon: float) -> Band:
+    end = horizon if frame.end is None else min(frame.end, horizon)
+    first, last = bisect.bisect_left(instants, frame.start), bisect.bisect_right(instants, end)
+    if end <= frame.start:  # all events are at one instant
+        end = frame.start + usual
+    return strip(frame.start, end, instants[max(0, first - 1) : last + 1], usual, frame.scale)
 
 
 def fitted(bursts: Sequence[tuple[float, float]], usual: float, at: float, room: float, zoom: float) -> Frame:
