@@ -165,7 +165,7 @@ class NodesScene(PlayerScene):
         chart, width = self.full_chart(sim), self.diagram.width
         count, number = len(chart.clock), self.number(sim)
         room = width - SIDE - MARGIN
-        shown = max(4, min(max(count, 8), int(room / (EVENT_PX * self.diagram.window.zoom))))
+        shown = min(max(1, count), max(4, int(room / (EVENT_PX * self.diagram.window.zoom))))
         if not self._first <= max(1, number) < self._first + shown:
             self._first = max(1, min(number - shown // 3, count - shown + 1))
         first, last = self._first, min(max(1, count), self._first + shown - 1)

@@ -249,3 +249,34 @@ def test_a_hidden_event_is_drawn_only_once_it_is_reached(by):
         player.do("event", value=event)
         player.look()
         assert ("three" in player.diagram["svg"]) is is_decided
+
+
+@pytest.mark.parametrize(("is_lost", "wait"), [(True, 0), (True, 4000), (False, 1)])
+@pytest.mark.parametrize("by", ["time", "events"])
+def test_a_short_run_fills_the_diagram(by, is_lost, wait):
+    sim = af.Simulation(seed=1, nodes={"a": Lamp, "b": Counter})
+    sim.hold()
+    sim.tell("b", 1)
+    if is_lost:
+        sim.run_for(0.0002).drop(sim.pending().message[0])
+    player = Player(sim.run_for(wait))
+    player.do("by", value=by)
+    player.do("width", value=1100)
+    player.look()
+    *_, (_, _, x, wide) = player.diagram["pieces"]
+    assert player.diagram["side"] + x + wide > 1050
+
+
+def test_zooming_into_a_stretched_run_magnifies_it():
+    sim = af.Simulation(seed=1, nodes={"a": Counter, "b": Counter})
+    sim.tell("a", 1)
+    player = Player(sim.run_for(1))
+
+    def scale():
+        player.look()
+        start, end, _, wide = player.diagram["pieces"][0]
+        return wide / (end - start)
+
+    before = scale()
+    player.do("zoom", value=2)
+    assert scale() == pytest.approx(2 * before, rel=0.2)
