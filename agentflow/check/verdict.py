@@ -230,10 +230,7 @@ class Verdict(Viewable):
             raise Refused(f"{self.promise} is {self.outcome}; only a violation can be shrunk")
         known = self.reproduction
         if known is None or known.fails is None:
-            raise Refused(
-                f"the verdict on {self.promise} does not know how to repeat its run; "
-                "get it from a simulation's check(), or call agentflow.check.ddmin yourself"
-            )
+            raise Refused(f"{self._cannot_repeat()}, or call agentflow.check.ddmin yourself")
         return ddmin(known.faults, known.fails, limit=limit)
 
     def diagram(self, **look: Any) -> Any:
@@ -270,10 +267,13 @@ class Verdict(Viewable):
             raise Refused(f"{self.promise} is {self.outcome}; only a violation can be turned into a test")
         known = self.reproduction
         if known is None or known.write is None:
-            raise Refused(
-                f"the verdict on {self.promise} does not know how to repeat its run; get it from a simulation's check()"
-            )
+            raise Refused(self._cannot_repeat())
         return known.write(self.worst.promise, self.worst.explanation.split("\n", 1)[0])
+
+    def _cannot_repeat(self) -> str:
+        if self.reproduction is not None and self.reproduction.line:
+            return f"the verdict on {self.worst.promise} needs the code that checked the run; use {self.reproduction.line}"
+        return f"the verdict on {self.promise} does not know how to repeat its run; get it from a simulation's check()"
 
 
 def violated(

@@ -32,6 +32,7 @@ from agentflow.core.record import Record, without_messages
 from agentflow.ids import NodeId
 from agentflow.simulation.data_load import DataLoad
 from agentflow.simulation.lock_load import LockLoad
+from agentflow.simulation.rejection import Rejection
 from agentflow.simulation.world import World
 
 FAULT_ACTIONS = frozenset(
@@ -84,8 +85,12 @@ class WorldChecker:
         within: float | None = None,
         decisions: Sequence[str] | None = None,
         own: Sequence[Verdict] = (),
+        rejection: Rejection | None = None,
     ) -> Verdict:
-        """Check the whole run so far; see `Simulation.check`. `own` has the verdicts on the user's properties."""
+        """Check the whole run so far; see `Simulation.check`.
+
+        `own` has the verdicts on the user's properties, and `rejection` that of a test which the run has failed.
+        """
         world = self._world
         events = without_messages(self._trace)
         verdicts = [
@@ -103,7 +108,10 @@ class WorldChecker:
         verdicts += [load.judge() for load in world.loads if isinstance(load, DataLoad | LockLoad)]
         if world.bus is not None:
             verdicts.append(judge_messaging(mail_facts(self._trace)))
-        return Verdict.combine([located(each, self._trace) for each in verdicts], "simulation")
+        verdicts = [located(each, self._trace) for each in verdicts]
+        if rejection is not None and not rejection.is_stated_by(verdicts):
+            verdicts.append(rejection.verdict)
+        return Verdict.combine(verdicts, "simulation")
 
     def _judge_raft(self, within: float | None, events: list[Record]) -> Verdict:
         healed, lives = self._healed(events), list[Verdict]()

@@ -8,6 +8,7 @@ import math
 import threading
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Concatenate, NoReturn, ParamSpec, Self, TypeVar
 
 from agentflow._util import numeric, validate
@@ -18,7 +19,7 @@ from agentflow.agents.agent import AgentCommunication
 from agentflow.backends.checks import check_has_masters, checked_masters, checked_seed, worker_specs
 from agentflow.backends.custom_nodes import NodeFactory, checked_nodes
 from agentflow.backends.worker_spec import MAX_TASKS
-from agentflow.check import Operation, Property, Reproduction, State, Verdict
+from agentflow.check import Operation, Outcome, Property, Reproduction, State, Verdict
 from agentflow.check.decisions import checked_decisions
 from agentflow.check.properties import checked_properties
 from agentflow.check.property_monitor import warn_of_lost_goals
@@ -44,6 +45,7 @@ from agentflow.simulation.backend import MAX_WAIT_SECS, RecordedCommands, Virtua
 from agentflow.simulation.checker import WorldChecker
 from agentflow.simulation.fault_plan import FaultPlan, write_nemesis
 from agentflow.simulation.manual_control import ManualControl, key_command
+from agentflow.simulation.rejection import Rejection
 from agentflow.simulation.replaying.determinism import prove
 from agentflow.simulation.replaying.journal import Act
 from agentflow.simulation.replaying.moment import Moment
@@ -67,6 +69,9 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+on_new_simulation = ContextVar[Callable[["Simulation"], None] | None]("on_new_simulation", default=None)
+"""Set while an exercise runs a scenario, in order to know its simulation if it raises."""
 
 
 def _recorded(
@@ -266,6 +271,8 @@ class Simulation(ClusterAPI):
         checked = checked_properties(properties)
         self._assemble(World(spec, network=network), judged, checked)
         self._timeline.begin()
+        if notify := on_new_simulation.get():
+            notify(self)
 
     def _assemble(
         self: Self, world: World, judged: bool = False, properties: tuple[Property, ...] = ()
@@ -279,13 +286,8 @@ class Simulation(ClusterAPI):
         self.properties = properties
         self._warns_of_leader = False
         """Whether `run_until` is running without masters, and has not yet warned of a wait for `leader`."""
-        self._timeline = Timeline(
-            self,
-            backend,
-            self._runs,
-            spawn=lambda other: self._around(other)._timeline,
-            on_enter=self._attach,
-        )
+        self._rejection: Rejection | None = None
+        self._timeline = Timeline(self, backend, self._runs, spawn=self._spawn, on_enter=self._attach)
         self._manual = ManualControl(backend, self._membership)
         self._faults = FaultPlan(backend, self._membership)
         self._attach(world)
@@ -311,6 +313,12 @@ class Simulation(ClusterAPI):
         sim = object.__new__(cls)
         sim._assemble(world)
         return sim
+
+    def _spawn(self, world: World) -> Timeline[Self]:
+        """Return the timeline of a new simulation around a world that is about to replay this run."""
+        other = self._around(world)
+        other._rejection = self._rejection
+        return other._timeline
 
     def _begin_here(self, acts: list[Act]) -> None:
         self._timeline.resume(acts)
@@ -1095,7 +1103,11 @@ class Simulation(ClusterAPI):
         """
         with self.turn:
             choice = ClassChoice(self._backend.world.nodes, nodes, classes)
-            return self._timeline.replay_with(self.recipe(), choice, self.script()).owner
+            other = self._timeline.replay_with(self.recipe(), choice, self.script()).owner
+            if other._backend.world.nodes != self._backend.world.nodes:
+                # Other classes may pass a test with the same events, since it also reads their attributes.
+                other._rejection = None
+            return other
 
     def script(self) -> str:
         """Return Python code that repeats all calls made on this simulation.
@@ -1186,7 +1198,7 @@ class Simulation(ClusterAPI):
         once, after its dependencies; that masters which have applied the same entries hold the same tables;
         and that agents handled each message at most once, in order, and got the replies to their own
         requests. Custom nodes must not raise, and must send only to nodes that exist; being killed is not a
-        violation.
+        violation. The replay of a failed test of an exercise also has that test's verdict.
 
         Parameters
         ----------
@@ -1233,13 +1245,28 @@ class Simulation(ClusterAPI):
             wanted = (*self.properties, *extra)
             self._backend.recorder.journal.record_network()
             warn_of_sharing(self._backend.deployment.custom.common.values())
-            own = self._timeline.check_properties(wanted)
+            rejection = (
+                self._rejection
+                if self._rejection and self._rejection.applies_to(self.trace, self.now)
+                else None
+            )
+            try:
+                own = self._timeline.check_properties(wanted)
+            except InvalidConfig as error:
+                if rejection is None or extra:
+                    raise
+                # A test's property may raise on nodes that have failed it, such as for a missing attribute.
+                own = [Verdict(each.name, Outcome.UNKNOWN, str(error)) for each in wanted]
             warn_of_lost_goals(own)
-            verdict = self._checker.check_all(steps, within, names, own)
+            verdict = self._checker.check_all(steps, within, names, own, rejection)
             if not verdict.is_violated:
                 return verdict
             promises = sorted({part.promise for part in verdict.violations()})
-            return verdict.reproducible(self._reproduction(*promises, question=CheckCall(wanted, names)))
+            known = self._reproduction(*promises, question=CheckCall(wanted, names))
+            if rejection is not None and promises == [rejection.verdict.promise]:
+                # The script has the test's actions, but not its assertions.
+                known = Reproduction(seed=self.seed, line=rejection.line, draw=known.draw)
+            return verdict.reproducible(known)
 
     def _check_state(self, watcher: PropertyWatcher) -> None:
         """Evaluate the properties after an event, and raise if one is violated."""
@@ -1321,6 +1348,11 @@ class Simulation(ClusterAPI):
 def world_of(sim: Simulation) -> World:
     """Return a simulation's current world. This is a function so that it stays out of the public API."""
     return sim._backend.world
+
+
+def set_rejection(sim: Simulation, rejection: Rejection) -> None:
+    """Make a simulation and its later copies report the failure of a test."""
+    sim._rejection = rejection
 
 
 def recorder_of(sim: Simulation) -> Recorder:

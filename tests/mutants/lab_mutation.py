@@ -2,9 +2,9 @@
 
     python tests/mutants/lab_mutation.py [EXERCISE ...] [--only FILE] [--jobs N] [--more-seeds N]
 
-A mutant must lose points, or be listed as harmless with a reason. A harmless one must pass with more seeds too. Each
-line that names a mutant is a disagreement, and makes the exit status 1. `--only` takes such an output, and grades its
-mutants again.
+A mutant must lose points and replay as failed, or be listed as harmless with a reason. A harmless one must pass with more
+seeds too. Each line that names a mutant is a disagreement, and makes the exit status 1. `--only` takes such an output,
+and grades its mutants again.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from pathlib import Path
 from source_mutants import class_of
 
 from agentflow.labs import exercises
-from agentflow.labs.exercises.failures import VERDICTS, check_result
+from agentflow.labs.exercises.failures import VERDICTS, check_result, simulation_in
 
 CPU_SECS = 15
 """One run of a correct solution needs less than a tenth of this, so a run that reaches it is in an endless loop."""
@@ -55,6 +55,10 @@ def verdict_of(job):
         try:
             if fails(test, node, seed):
                 _catches[method, test.name] += 1
+                signal.setitimer(signal.ITIMER_VIRTUAL, 3 * CPU_SECS)  # its check replays it once more
+                replay = exercises.get(name).replay(node, test.name, seed)
+                if not simulation_in(replay).check().is_violated:
+                    return f"fails {test.name!r} with seed {seed}, but its replay does not"
                 return "caught" if seed in test.seeds else f"fails {test.name!r} only with seed {seed}"
         except (Endless, MemoryError):  # the grader's limits stop these too
             return "caught"

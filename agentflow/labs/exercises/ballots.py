@@ -112,7 +112,7 @@ def require_safety(sim: Simulation, story: str, advice: str) -> None:
     verdict = sim.check()
     if not verdict:
         what = verdict.explanation.partition(" at t=")[0].partition("\n")[0]
-        raise Counterexample(f"{what} {story}", sim, advice)
+        raise Counterexample(f"{what} {story}", sim, advice, event=verdict.first_bad)
 
 
 class Ballots:

@@ -154,9 +154,14 @@ class Exercise:
                 )
         parts = self.parts(self._chosen(test), seeds=seeds, hidden=seeds_in(None))
         with Grader(self.limits, lambda process: process.take(node)) as grader:
-            report = Report.of(self.outcomes(grader, parts))
-        for (_, each, _), outcome in zip(parts, report.outcomes, strict=True):
-            remember(node, each, outcome)
+            outcomes = self.outcomes(grader, parts)
+            calls = [
+                self._replay_call(node, each.name, outcome.seed)
+                for (_, each, _), outcome in zip(parts, outcomes, strict=True)
+            ]
+            report = Report.of(outcomes, calls)
+        for (_, each, tried), outcome in zip(parts, outcomes, strict=True):
+            remember(node, each, tried, outcome)
         return report
 
     def outcomes(self, grader: Grader, parts: Iterable[Part]) -> list[Outcome]:
@@ -186,10 +191,20 @@ class Exercise:
     def replay(self, node: Any, test: str, seed: int) -> Any:
         """Run a test's scenario in this process, without limits, and return its result.
 
-        That is usually a `Simulation`, which you can rewind and inspect. The tests of the labs return None if they pass.
+        If the test fails, that is the `Simulation` at the failure, whose `check()` is violated; a workload's result has
+        it as `sim`. A test that passes returns its simulation too, or None.
         The global generators of `random` and NumPy give the nodes the same numbers as in `check`, and keep their state.
         """
-        return replayed(node, self._chosen(test)[0], operator.index(seed))  # a table has NumPy integers
+        chosen = self._chosen(test)[0]
+        seed = operator.index(seed)  # a table has NumPy integers
+        return replayed(node, chosen, seed, self._replay_call(node, chosen.name, seed))
+
+    def _replay_call(self, node: Any, test: str, seed: int | None) -> str:
+        """Return the Python that replays a run, or "" without a seed."""
+        if seed is None:
+            return ""
+        exercise = f"exercises.get({self.name!r})" if self.name in NAMES else "exercise"
+        return f"{exercise}.replay({getattr(node, '__name__', self.class_name)}, {test!r}, seed={seed})"
 
     def notebook(self, path: Any, *, name: str = "", seeds: Any = None) -> Path:
         """Write the exercise as the source notebook of an nbgrader assignment, and return its path.

@@ -6,28 +6,35 @@ attribute, or an exception in the student's code. Any other exception may be a b
 
 from __future__ import annotations
 
+import contextlib
 import traceback
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, Literal
 
 import msgspec
 
+from agentflow._util.context_variables import setting
 from agentflow.check import judge_running
 from agentflow.check.property_monitor import open_deadline_in
 from agentflow.core.custom_nodes.callback_errors import describe_error, has_report
+from agentflow.core.record import Record
 from agentflow.errors import AgentflowError, InvariantViolated, TimedOut
 from agentflow.labs.exercises.isolation.class_outline import has_callbacks
 from agentflow.labs.exercises.isolation.connection import Ungradable
 from agentflow.labs.exercises.isolation.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
-from agentflow.labs.exercises.schedules import Counterexample, Schedule
+from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.model_checker.counterexample import UNLESS_FIFO
-from agentflow.simulation.simulation import Simulation, world_of
+from agentflow.simulation.rejection import Rejection
+from agentflow.simulation.simulation import Simulation, on_new_simulation, world_of
 
 VERDICTS: Final = (AssertionError, InvariantViolated, Counterexample, TimedOut)
 """The exceptions by which a scenario rejects a solution. Subclasses are listed, because a sweep has only the name."""
+
+_LIMIT_ERRORS: Final = ("Stopped: ", "MemoryError")
+"""How the error of a node begins if the student process has stopped its callback."""
 
 
 class Failure(msgspec.Struct):
@@ -40,8 +47,16 @@ class Failure(msgspec.Struct):
     advice: str | None = None
     """Replaces the test's advice if the failure is not the one that the test looks for."""
     blame: Literal["solution", "scenario", "unknown"] = "solution"
+    event: Record | None = None
+    """The record at which the run failed, if that is known."""
+    needs_isolation: bool = False
+    """Whether only the student process can notice this failure, so that a replay may pass."""
 
     def __post_init__(self) -> None:
+        if not isinstance(self.event, Record):  # the `first_bad` of a history is an operation
+            self.event = None
+        elif self.event.kind == "error" and self.event.payload["error"].startswith(_LIMIT_ERRORS):
+            self.needs_isolation = True
         if fault := _scenario_fault(self.message):
             self.message = fault
             self.advice = ""
@@ -52,6 +67,47 @@ class Failure(msgspec.Struct):
         """The failed simulation, even if it is not drawn."""
         return simulation_in(self.overview if self.sim is None else self.sim)
 
+    def rejection(self, sim: Simulation, test: str, line: str = "") -> Rejection:
+        """Return this failure as a verdict on its run. `line` is the Python that replays the test."""
+        return Rejection.of(
+            world_of(sim), self.event, promise=f"the test {test!r}", explanation=self.message, line=line
+        )
+
+
+class ScenarioRuns:
+    """Finds the simulation in which a scenario failed. A scenario may create many, of which `latest` is the last."""
+
+    def __init__(self) -> None:
+        self.latest: Simulation | None = None
+
+    def watching(self) -> contextlib.AbstractContextManager[None]:
+        """Return the context in which to run the scenario."""
+        return setting(on_new_simulation, self._note)
+
+    def _note(self, sim: Simulation) -> None:
+        self.latest = sim
+
+    def failed_in(self, error: BaseException) -> Simulation | None:
+        """Return the latest simulation, unless the code that raised was given only an earlier one."""
+        if isinstance(error, Counterexample):
+            return error.sim
+        for values in _locals_in(error):
+            if self.latest is not None and any(self._has_latest(each) for each in values):
+                return self.latest
+            for each in values:
+                if isinstance(each, Simulation):
+                    return each
+        return self.latest
+
+    def _has_latest(self, value: Any, depth: int = 2) -> bool:
+        """Return whether a value is the latest simulation, or a helper around it, such as a `Schedule`."""
+        if value is self.latest:
+            return True
+        # Reading a mirror would call the student process, which may have ended.
+        is_readable = type(value).__dictoffset__ and not is_mirror(type(value))
+        attributes = list(vars(value).values()) if depth and is_readable else []
+        return any(self._has_latest(each, depth - 1) for each in attributes)
+
 
 def simulation_in(result: Any) -> Simulation | None:
     """Return the simulation that a scenario's result is or has."""
@@ -59,12 +115,13 @@ def simulation_in(result: Any) -> Simulation | None:
     return sim if isinstance(sim, Simulation) else None
 
 
-def failure_of(error: Exception) -> Failure:
-    """Explain an exception that a scenario raised."""
-    sim = sim_in(error)
+def failure_of(error: Exception, sim: Simulation | None) -> Failure:
+    """Explain an exception that a scenario raised in a simulation."""
     raised = None if sim is None else judge_running(sim.trace, sim.trace.at)
     if raised is not None and raised.is_violated:  # the root cause of whatever the test noticed
-        return Failure(_first_line(raised.explanation), sim, raised.explanation, advice="")
+        return Failure(
+            _first_line(raised.explanation), sim, raised.explanation, advice="", event=raised.first_bad
+        )
     if sim is not None and _is_about_unstarted_node(error, sim):
         raise Ungradable(
             "it uses sim.node(...) before the nodes have started, when that is None. Call sim.run_for(0) before "
@@ -83,7 +140,8 @@ def failure_of(error: Exception) -> Failure:
     if isinstance(error, VERDICTS):
         message = _first_line(str(error)) or "an assertion of the test does not hold"
         advice = error.advice if isinstance(error, Counterexample) else None
-        return Failure(_with_overtaking(message, str(error)), sim, str(error), advice=advice)
+        event = error.event if isinstance(error, Counterexample) else getattr(error, "first_bad", None)
+        return Failure(_with_overtaking(message, str(error)), sim, str(error), advice=advice, event=event)
     text = str(error) if isinstance(error, AgentflowError) else describe_error(error)
     is_from_solution = any(has_report(each) for each in (error, error.__cause__) if each is not None)
     return Failure(
@@ -120,13 +178,17 @@ def check_result(made: Any, properties: Sequence[Any], decisions: Sequence[str] 
     """Check the simulation, exploration, sweep or workload that a scenario returned."""
     if isinstance(made, Simulation):
         verdict = made.check(*properties, decisions=decisions)
-        return None if verdict else Failure(_first_line(verdict.explanation), made, verdict.explanation)
+        return (
+            None
+            if verdict
+            else Failure(_first_line(verdict.explanation), made, verdict.explanation, event=verdict.first_bad)
+        )
     if hasattr(made, "columns"):
         return _check_sweep(made, has_own_checks=bool(properties) or decisions is not None)
     if made is None or bool(made):
         return None
     if isinstance(made, WorkloadResult):  # its last messages are only the final reads, so they are not drawn
-        return Failure(_first_line(made.explanation), overview=made)
+        return Failure(_first_line(made.explanation), overview=made, event=made.verdict.first_bad)
     message = _first_line(str(getattr(made, "explanation", made))) or f"the test returned {made!r}"
     return Failure(_with_overtaking(message, str(made)), getattr(made, "sim", None), str(made))
 
@@ -163,30 +225,18 @@ def _first_line(text: str) -> str:
     return text.strip().partition("\n")[0]
 
 
-def sim_in(error: BaseException) -> Any:
-    """Return the simulation that a scenario was running when it raised."""
-    if isinstance(error, Counterexample):
-        return error.sim
-    for value in _locals_in(error):
-        if isinstance(value, Simulation):
-            return value
-        if isinstance(value, Schedule | Testbed):
-            return value.sim
-    return None
-
-
 def raft_in(error: BaseException) -> RaftMonitor | None:
     """Return the terms and logs of the testbed that a scenario was running when it raised."""
-    bed = next((value for value in _locals_in(error) if isinstance(value, Testbed)), None)
+    bed = next((each for values in _locals_in(error) for each in values if isinstance(each, Testbed)), None)
     return bed.raft if bed is not None and bed.raft.groups else None
 
 
-def _locals_in(error: BaseException) -> Iterator[Any]:
-    """Yield the local variables of a traceback, innermost first, because a scenario may have several runs."""
+def _locals_in(error: BaseException) -> Iterator[list[Any]]:
+    """Yield the local variables of each frame of a traceback, innermost first."""
     for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
         # An object whose constructor has raised is not whole.
-        yield from (
+        yield [
             each
             for name, each in frame.f_locals.items()
             if (name, frame.f_code.co_name) != ("self", "__init__")
-        )
+        ]

@@ -11,13 +11,18 @@ from typing import Any
 import pandas as pd
 
 from agentflow._util.views import find, offered
+from agentflow.cluster.checking import ViolationView
+from agentflow.core.record import Record
 from agentflow.labs.exercises.nbgrader import score_for
 from agentflow.labs.exercises.runner import Outcome, describe_score
 from agentflow.simulation.node_states import Recorded, changes
-from agentflow.simulation.simulation import Simulation
+from agentflow.simulation.simulation import Simulation, world_of
 
 ARROWS = 40
-"""How many messages a diagram shows, counted from the end of the run."""
+"""How many messages a diagram shows."""
+
+ARROWS_AFTER = 10
+"""How many of them may follow the failure."""
 
 
 class Report(pd.DataFrame):
@@ -29,13 +34,14 @@ class Report(pd.DataFrame):
         The result of each test, with the simulation if it failed.
     """
 
-    _metadata = ["outcomes", "_recorded"]  # noqa: RUF012 - pandas reads it
+    _metadata = ["outcomes", "_recorded", "_replay_calls"]  # noqa: RUF012 - pandas reads it
     outcomes: list[Outcome]
     _recorded: list[Recorded]
+    _replay_calls: list[str]
 
     @classmethod
-    def of(cls, outcomes: Sequence[Outcome]) -> Report:
-        """Build the table from the outcomes."""
+    def of(cls, outcomes: Sequence[Outcome], replay_calls: Sequence[str] = ()) -> Report:
+        """Build the table from the outcomes, and the Python that replays each."""
         made = cls(
             {
                 "test": pd.Series([each.test for each in outcomes], dtype="string"),
@@ -46,6 +52,7 @@ class Report(pd.DataFrame):
             }
         )
         made.outcomes = list(outcomes)
+        made._replay_calls = list(replay_calls) or [""] * len(outcomes)
         # Read the nodes' values now: that replays the runs, which needs the student process. The long runs
         # of Raft groups have their own picture instead.
         made._recorded = [
@@ -78,8 +85,8 @@ class Report(pd.DataFrame):
 
     def _repr_html_(self) -> str:
         rows = "".join(_row(each) for each in self.outcomes)
-        drawn = zip(self.outcomes, self._recorded, strict=True)
-        failed = "".join(_shown(each, values) for each, values in drawn if not each.passed)
+        drawn = zip(self.outcomes, self._recorded, self._replay_calls, strict=True)
+        failed = "".join(_shown(each, values, call) for each, values, call in drawn if not each.passed)
         failed = failed.replace("<details>", "<details open>", 1)  # Only the first failure starts expanded.
         return (
             f"<p><b>{describe_score(self.outcomes, ' points')}</b></p>"
@@ -101,9 +108,11 @@ def _row(outcome: Outcome) -> str:
     )
 
 
-def _shown(outcome: Outcome, values: Recorded) -> str:
+def _shown(outcome: Outcome, values: Recorded, replay_call: str) -> str:
     draw = find("html", type(outcome.overview))
-    parts = ["" if draw is None else draw(outcome.overview), _picture(outcome.sim, values)]
+    parts = ["" if draw is None else draw(outcome.overview), _picture(outcome, values)]
+    if replay_call:
+        parts.insert(0, f"<p>To replay this run: <code>{html.escape(replay_call)}</code></p>")
     for title, text in (("In full", outcome.details), ("Printed", outcome.printed[-4000:])):
         if text and text.strip() not in outcome.hint:
             parts.append(f"<p>{title}:</p><pre style='word-break:normal'>{html.escape(text)}</pre>")
@@ -112,14 +121,33 @@ def _shown(outcome: Outcome, values: Recorded) -> str:
     return f"<details><summary>{html.escape(outcome.test)}</summary>{''.join(parts)}</details>"
 
 
-def _picture(sim: Any, values: Recorded) -> str:
-    """Draw the last events of a run in their order, with the values of the nodes."""
-    if sim is None:
+def _picture(outcome: Outcome, values: Recorded) -> str:
+    """Draw the events up to the failure in their order, with the values of the nodes."""
+    sim = outcome.sim
+    if not isinstance(sim, Simulation) or outcome.failure is None:
         return ""
     try:
-        sent = [record.time for record in sim.trace if record.kind == "send"]
-        start = sent[-ARROWS] if len(sent) > ARROWS else None
-        picture: str = sim.diagram(start=start, by="events", state=values).html()
+        # The grader's verdict is used as it is: checking again would need the student process.
+        verdict = outcome.failure.rejection(sim, outcome.test).verdict
+        start, end = _shown_interval(sim, verdict.first_bad)
+        view = ViolationView(f"seed {sim.seed}", world_of(sim).deployment, sim.now)
+        picture: str = view.diagram(
+            verdict, subject=Simulation, start=start, end=end, by="events", state=values
+        ).html()
         return picture
     except Exception as error:  # the table says what failed, with or without a picture
         return f"<p>(no picture: {html.escape(str(error))})</p>"
+
+
+def _shown_interval(sim: Simulation, event: Record | None) -> tuple[float | None, float | None]:
+    """Return the start and end of the last messages, or of earlier ones if the failure came before those."""
+    failed_at = sim.now if event is None else event.time
+    sent = [record.time for record in sim.trace if record.kind == "send"]
+    later = [time for time in sent if time > failed_at]
+    end = later[ARROWS_AFTER] if len(later) > ARROWS_AFTER else None
+    shown = [time for time in sent if end is None or time <= end]
+    if len(shown) <= ARROWS:
+        return None, end
+    # Many messages may be sent at the instant of the failure, and an interval must not be empty.
+    before = [time for time in shown if time <= shown[-ARROWS] and time < failed_at]
+    return max(before, default=None), end

@@ -15,7 +15,7 @@ import msgspec
 from agentflow._util.context_variables import setting
 from agentflow.check.properties import checked_properties
 from agentflow.errors import InvalidConfig
-from agentflow.labs.exercises.failures import Failure, check_result, failure_of, raft_in, sim_in
+from agentflow.labs.exercises.failures import Failure, ScenarioRuns, check_result, failure_of, raft_in
 from agentflow.labs.exercises.hints import hint_for
 from agentflow.labs.exercises.isolation.connection import Limits, Stalled, Stopped, Ungradable
 from agentflow.labs.exercises.isolation.grader_side import StudentProcess
@@ -88,6 +88,8 @@ class Outcome(msgspec.Struct, frozen=True):
         A remark for the table of grades, which does not affect the points.
     is_void : bool
         Whether the test is not scored because of a fault that is certainly its own.
+    failure : Failure or None
+        What the hint was made from.
     """
 
     test: str
@@ -101,6 +103,7 @@ class Outcome(msgspec.Struct, frozen=True):
     overview: RaftMonitor | WorkloadResult | None = None
     note: str = ""
     is_void: bool = False
+    failure: Failure | None = None
 
     @property
     def passed(self) -> bool:
@@ -180,7 +183,9 @@ class Grader:
             except Stopped as error:
                 self._after_stop(test, error)
                 hint = str(error) if began else f"the class cannot be used: {error}"
-                return Outcome(name, test.points, 0.0, seed, hint)
+                return Outcome(
+                    name, test.points, 0.0, seed, hint, failure=Failure(hint, needs_isolation=True)
+                )
             process.connection.printed.clear()
             failure = self._try(test, process, seed)
             if _costs_points(failure):
@@ -205,6 +210,7 @@ class Grader:
             printed=printed,
             overview=failure.overview,
             is_void=failure.blame == "scenario",
+            failure=failure,
         )
 
     def _diagnose(self, failure: Failure) -> tuple[list[str], list[str]]:
@@ -223,24 +229,28 @@ class Grader:
             raise InvalidConfig(f"the test {test.name!r} has no result: {error}", field="limits") from error
 
     def _try(self, test: Test, process: StudentProcess, seed: int) -> Failure | None:
+        runs = ScenarioRuns()
         try:
             used_before = process.connection.stopwatch.used
-            failure = self._run(test, process, seed)
+            failure = self._run(test, process, seed, runs)
             name, may_be_harmless = process.shared()
             if name and may_be_harmless and not _costs_points(failure):
                 # A global may be a cache, or count for debugging. Then the nodes also pass without what is written to it.
                 process.connection.stopwatch.used = used_before
                 process.isolate()
-                failure = self._run(test, process, seed)
+                failure = self._run(test, process, seed, runs)
                 if not process.shared()[0] and not _costs_points(failure):
                     return failure
             if name:
                 text = f"all nodes share one {name!r}, which is impossible on separate machines: create it in on_start"
-                return Failure(text, failure and failure.sim, failure.message if failure else "", advice="")
+                sim, details = (failure.sim, failure.message) if failure else (None, "")
+                return Failure(text, sim, details, advice="", needs_isolation=True)
             return failure
         except Stopped as error:
             self._after_stop(test, error)
-            return Failure(str(error), sim_in(error), overview=raft_in(error), advice="")
+            return Failure(
+                str(error), runs.failed_in(error), overview=raft_in(error), advice="", needs_isolation=True
+            )
         except Ungradable as error:
             self._end()
             raise InvalidConfig(
@@ -248,28 +258,28 @@ class Grader:
             ) from error
 
     @staticmethod
-    def _run(test: Test, process: StudentProcess, seed: int) -> Failure | None:
+    def _run(test: Test, process: StudentProcess, seed: int, runs: ScenarioRuns) -> Failure | None:
         used_before = process.connection.stopwatch.used
         raised_before = process.connection.raised
-        failure = Grader._run_once(test, process, seed)
+        failure = Grader._run_once(test, process, seed, runs)
         if failure is not None and NOT_REPEATED in failure.message:
             # Properties are checked on a replay, which a correct solution with its own generator does not have.
             process.connection.stopwatch.used = used_before
             with setting(watched_live, checked_properties(test.properties)):
-                failure = Grader._run_once(test, process, seed)
+                failure = Grader._run_once(test, process, seed, runs)
         if failure is not None and process.connection.raised > raised_before:
             failure.blame = "solution"
         return failure
 
     @staticmethod
-    def _run_once(test: Test, process: StudentProcess, seed: int) -> Failure | None:
+    def _run_once(test: Test, process: StudentProcess, seed: int, runs: ScenarioRuns) -> Failure | None:
         try:
-            with setting(scenario_guard, grader_guard):
+            with setting(scenario_guard, grader_guard), runs.watching():
                 return check_result(test.scenario(process.node, seed), test.properties, test.decisions)
         except UnrepeatableScenario as error:
             raise Ungradable(str(error)) from error
         except Exception as error:
-            failure, raft = failure_of(error), raft_in(error)
+            failure, raft = failure_of(error, runs.failed_in(error)), raft_in(error)
             if raft is not None and raft.advice:
                 failure.advice = raft.advice
             return msgspec.structs.replace(failure, overview=raft)

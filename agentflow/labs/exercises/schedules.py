@@ -30,13 +30,17 @@ TICK: Final = 0.0002
 class Counterexample(AssertionError):
     """A schedule broke a solution; `sim` is the run, which `Exercise.replay` returns.
 
-    `advice` replaces the test's own advice, and an empty string omits it.
+    `advice` replaces the test's own advice, and an empty string omits it. `event` is the record that broke the rule,
+    if the run went on after it.
     """
 
-    def __init__(self, words: str, sim: Simulation, advice: str | None = None) -> None:
+    def __init__(
+        self, words: str, sim: Simulation, advice: str | None = None, *, event: Record | None = None
+    ) -> None:
         super().__init__(words)
         self.sim = sim
         self.advice = advice
+        self.event = event
 
 
 class Schedule:
@@ -149,6 +153,14 @@ def simulation_of(node: Any, seed: int, names: str = "abc", **network: Any) -> S
     return Simulation(seed=seed, nodes=dict.fromkeys(names, node), network=Network(**network))
 
 
+def decision_of(sim: Simulation, *names: str) -> Record:
+    """Return the record of the first decision of a node, or of whichever of several decided last."""
+    firsts = (
+        next(each for each in sim.trace if (each.kind, each.node) == ("decide", name)) for name in names
+    )
+    return max(firsts, key=lambda each: each.seq)
+
+
 def slow_links(sim: Simulation, names: Sequence[str], rng: random.Random, steps: int) -> Iterator[None]:
     """Advance time in short steps while random links stall, and yield before each step.
 
@@ -202,6 +214,10 @@ def untimed(node: Any) -> Any:
 
 
 def _confirm(found: Exploration, holds: Property) -> None:
-    if found.has_path and not found.reached and not found.sim.check(holds):
+    if not found.has_path or found.reached:
+        return
+    verdict = found.sim.check(holds)
+    if not verdict:
         steps = "; ".join(map(str, found.steps))
-        raise Counterexample(f"{found.explanation.splitlines()[0]}, after these steps: {steps}", found.sim)
+        words = f"{found.explanation.splitlines()[0]}, after these steps: {steps}"
+        raise Counterexample(words, found.sim, event=verdict.first_bad)

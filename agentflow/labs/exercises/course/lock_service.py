@@ -201,7 +201,7 @@ def _is_answer_held(sim: Simulation) -> bool:
 def _check(sim: Simulation, story: str) -> None:
     verdict = sim.check(one_holder)
     if not verdict:
-        raise Counterexample(f"{verdict.explanation.splitlines()[0]} ({story})", sim)
+        raise Counterexample(f"{verdict.explanation.splitlines()[0]} ({story})", sim, event=verdict.first_bad)
 
 
 def _answer_after_the_end(node: Any, seed: int, *, unlocks: bool) -> None:

@@ -25,7 +25,7 @@ from agentflow.labs.exercises.ballots import play, require_decisions, require_sa
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.long_waits import RECOVERY_SECS, wait_long
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Counterexample, simulation_of
+from agentflow.labs.exercises.schedules import Counterexample, decision_of, simulation_of
 from agentflow.simulation.simulation import Simulation
 
 STATEMENT = """
@@ -183,7 +183,9 @@ def _minority(node: Any, seed: int) -> Simulation:
     sim.tell("a", "x")
     sim.run_for(10)
     alone = sim.state.decided
-    assert not alone, f"{min(alone)} decided, although only two of five nodes were connected"
+    if alone:
+        words = f"{min(alone)} decided, although only two of five nodes were connected"
+        raise Counterexample(words, sim, event=decision_of(sim, min(alone)))
     sim.tell("d", "y")
     require_decisions(sim, "cde", "of a proposal by d, although c, d and e were connected", "")
     sim.heal()

@@ -10,7 +10,7 @@ from agentflow.check.state import State
 from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.long_waits import wait_if_idle, wait_long
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import every_order, simulation_of
+from agentflow.labs.exercises.schedules import Counterexample, every_order, simulation_of
 from agentflow.simulation.simulation import Simulation
 
 STATEMENT = """
@@ -67,17 +67,18 @@ def _elected(sim: Simulation) -> Simulation:
     for record in sim.trace:
         if record.kind == "send":
             after = order[(order.index(record.source) + 1) % len(order)]
-            assert record.destination == after, (
-                f"{record.source} sent a message to {record.destination}, but the next in the ring is {after}"
-            )
+            if record.destination != after:
+                words = f"{record.source} sent a message to {record.destination}, but the next in the ring is {after}"
+                raise Counterexample(words, sim, event=record)
     late = [record for record in sim.trace if record.kind == "send" and record.time > quiet]
-    assert not late, "messages still circulate after 5 s"
+    if late:
+        raise Counterexample("messages still circulate after 5 s", sim, event=late[0])
     decided = {name: values[0] for name, values in sim.state.decided.items()}
     assert decided, "no leader was elected"
     wrong = [each for each in decided.values() if each != max(RING)]
-    assert not wrong or any(each != wrong[0] for each in decided.values()), (
-        f"{wrong[0]} was elected, but {max(RING)} has a higher name"
-    )
+    if wrong and all(each == wrong[0] for each in decided.values()):
+        first = next(record for record in sim.trace if record.kind == "decide")
+        raise Counterexample(f"{wrong[0]} was elected, but {max(RING)} has a higher name", sim, event=first)
     unaware = sorted(set(RING) - set(decided))
     assert not unaware or wrong, f"{unaware[0]} never learns the leader"
     return sim

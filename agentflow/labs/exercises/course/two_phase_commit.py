@@ -12,7 +12,7 @@ from agentflow.labs.exercises.exercise import Exercise
 from agentflow.labs.exercises.hints import looks_for
 from agentflow.labs.exercises.long_waits import wait_long
 from agentflow.labs.exercises.runner import Test
-from agentflow.labs.exercises.schedules import Counterexample, simulation_of
+from agentflow.labs.exercises.schedules import Counterexample, decision_of, simulation_of
 from agentflow.simulation.simulation import Simulation, world_of
 
 STATEMENT = """
@@ -79,7 +79,9 @@ def _all_decide(sim: Simulation, *, only: str = "") -> Simulation:
         late = [name for name in "abc" if name not in decided]
         assert not late, f"{late[0]} has decided nothing after {sim.now:.0f} s"
         said = next(iter(decided.values()))[0]
-        assert only in ("", said), f"all decide {said!r} where it has to be {only!r}"
+        if only not in ("", said):
+            words = f"all decide {said!r} where it has to be {only!r}"
+            raise Counterexample(words, sim, event=decision_of(sim, *"abc"))
     return sim
 
 
@@ -98,7 +100,8 @@ def _votes_late(node: Any, seed: int, *, at: float, outcome: str) -> None:
     _check(sim.run_for(30), story, may_commit=True)
     decided = _decided(sim)["a"][0]
     if decided != outcome:
-        raise Counterexample(f"all decide {decided!r} where it has to be {outcome!r} ({story})", sim)
+        words = f"all decide {decided!r} where it has to be {outcome!r} ({story})"
+        raise Counterexample(words, sim, event=decision_of(sim, *"abc"))
 
 
 def _one_says_no(node: Any, seed: int) -> Simulation:
@@ -391,17 +394,21 @@ def _heal(sim: Simulation, cut: str) -> None:
 def _check(sim: Simulation, story: str, *, may_commit: bool, waited: float = 30) -> None:
     decided = _decided(sim)
     outcomes = {value: name for name, values in decided.items() for value in values}
+    event = None
     if len(outcomes) > 1:
         wrong = " and ".join(f"{name} decides {value!r}" for value, name in outcomes.items())
+        event = sim.check(decisions=["agreement"]).first_bad
     elif "commit" in outcomes and not may_commit:
         wrong = f"{outcomes['commit']} decides 'commit' although not all users voted yes"
+        event = decision_of(sim, outcomes["commit"])
     elif late := [name for name in "abc" if name not in decided]:
         wrong = f"{late[0]} has still decided nothing after {waited:.0f} s without a fault"
     else:
         verdict = sim.check()
         wrong = "" if verdict else verdict.explanation.partition("\n")[0]
+        event = verdict.first_bad
     if wrong:
-        raise Counterexample(f"{wrong} ({story})", sim)
+        raise Counterexample(f"{wrong} ({story})", sim, event=event)
 
 
 EXERCISE = Exercise(
