@@ -27,6 +27,7 @@ The modules:
 - Driving a run: `manual_control` (single messages and timers), `fault_plan`, `workloads`, and the fuzzer's `data_load`,
   `lock_load` and `operator_load`. `sweep` runs many seeds, in parallel through `in_processes`.
 - Checking: `checker` applies `agentflow.check`, and `states` evaluates the user's properties after each event.
-  `node_edits` notices what a scenario does to its nodes, which the replay must repeat.
+  `node_edits` notices what a scenario does to its nodes, which the replay must repeat. `rejection` keeps the failure of
+  an exercise's test.
 - For views: `story` (commentary on a scenario) and `node_states` (the attributes of custom nodes over time).
 """
