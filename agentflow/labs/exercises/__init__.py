@@ -10,7 +10,7 @@
 The modules:
 
 - `exercise`, `runner`, `report`: define an exercise, run its tests on a class, and display the results.
-- `failures`, `hints`, `replays`: explain why a test failed, and repeat its run.
+- `failures`, `hints`, `replays`, `scenario_runs`: explain why a test failed, and repeat its run.
 - `isolation`: runs the student's class in a separate process.
 - `submissions`, `grading`: find students' files, and grade them.
 - `nbgrader`: exports an exercise as an nbgrader assignment, and reports the points of its test cells.

@@ -189,7 +189,7 @@ class Exercise:
         return chosen
 
     def replay(self, node: Any, test: str, seed: int) -> Any:
-        """Run a test's scenario in this process, without limits, and return its result.
+        """Run a test's scenario in this process, and return its result. It has no limits, but ends where `check` was stopped.
 
         If the test fails, that is the `Simulation` at the failure, whose `check()` is violated; a workload's result has
         it as `sim`. A test that passes returns its simulation too, or None.

@@ -6,14 +6,12 @@ attribute, or an exception in the student's code. Any other exception may be a b
 
 from __future__ import annotations
 
-import contextlib
 import traceback
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any, Final, Literal
 
 import msgspec
 
-from agentflow._util.context_variables import setting
 from agentflow.check import judge_running
 from agentflow.check.property_monitor import open_deadline_in
 from agentflow.core.custom_nodes.callback_errors import describe_error, has_report
@@ -23,12 +21,13 @@ from agentflow.labs.exercises.isolation.class_outline import has_callbacks
 from agentflow.labs.exercises.isolation.connection import Ungradable
 from agentflow.labs.exercises.isolation.mirrors import is_mirror
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
+from agentflow.labs.exercises.scenario_runs import Progress, locals_in
 from agentflow.labs.exercises.schedules import Counterexample
 from agentflow.labs.exercises.testbed import Testbed
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.model_checker.counterexample import UNLESS_FIFO
 from agentflow.simulation.rejection import Rejection
-from agentflow.simulation.simulation import Simulation, on_new_simulation, world_of
+from agentflow.simulation.simulation import Simulation, world_of
 
 VERDICTS: Final = (AssertionError, InvariantViolated, Counterexample, TimedOut)
 """The exceptions by which a scenario rejects a solution. Subclasses are listed, because a sweep has only the name."""
@@ -51,6 +50,8 @@ class Failure(msgspec.Struct):
     """The record at which the run failed, if that is known."""
     needs_isolation: bool = False
     """Whether only the student process can notice this failure, so that a replay may pass."""
+    stopped_at: Progress | None = None
+    """How far the scenario had got, if the student process was stopped."""
 
     def __post_init__(self) -> None:
         if not isinstance(self.event, Record):  # the `first_bad` of a history is an operation
@@ -72,41 +73,6 @@ class Failure(msgspec.Struct):
         return Rejection.of(
             world_of(sim), self.event, promise=f"the test {test!r}", explanation=self.message, line=line
         )
-
-
-class ScenarioRuns:
-    """Finds the simulation in which a scenario failed. A scenario may create many, of which `latest` is the last."""
-
-    def __init__(self) -> None:
-        self.latest: Simulation | None = None
-
-    def watching(self) -> contextlib.AbstractContextManager[None]:
-        """Return the context in which to run the scenario."""
-        return setting(on_new_simulation, self._note)
-
-    def _note(self, sim: Simulation) -> None:
-        self.latest = sim
-
-    def failed_in(self, error: BaseException) -> Simulation | None:
-        """Return the latest simulation, unless the code that raised was given only an earlier one."""
-        if isinstance(error, Counterexample):
-            return error.sim
-        for values in _locals_in(error):
-            if self.latest is not None and any(self._has_latest(each) for each in values):
-                return self.latest
-            for each in values:
-                if isinstance(each, Simulation):
-                    return each
-        return self.latest
-
-    def _has_latest(self, value: Any, depth: int = 2) -> bool:
-        """Return whether a value is the latest simulation, or a helper around it, such as a `Schedule`."""
-        if value is self.latest:
-            return True
-        # Reading a mirror would call the student process, which may have ended.
-        is_readable = type(value).__dictoffset__ and not is_mirror(type(value))
-        attributes = list(vars(value).values()) if depth and is_readable else []
-        return any(self._has_latest(each, depth - 1) for each in attributes)
 
 
 def simulation_in(result: Any) -> Simulation | None:
@@ -227,16 +193,5 @@ def _first_line(text: str) -> str:
 
 def raft_in(error: BaseException) -> RaftMonitor | None:
     """Return the terms and logs of the testbed that a scenario was running when it raised."""
-    bed = next((each for values in _locals_in(error) for each in values if isinstance(each, Testbed)), None)
+    bed = next((each for values in locals_in(error) for each in values if isinstance(each, Testbed)), None)
     return bed.raft if bed is not None and bed.raft.groups else None
-
-
-def _locals_in(error: BaseException) -> Iterator[list[Any]]:
-    """Yield the local variables of each frame of a traceback, innermost first."""
-    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
-        # An object whose constructor has raised is not whole.
-        yield [
-            each
-            for name, each in frame.f_locals.items()
-            if (name, frame.f_code.co_name) != ("self", "__init__")
-        ]

@@ -18,7 +18,6 @@ from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.failures import (
     VERDICTS,
     Failure,
-    ScenarioRuns,
     check_result,
     failure_of,
     simulation_in,
@@ -26,6 +25,7 @@ from agentflow.labs.exercises.failures import (
 from agentflow.labs.exercises.isolation.connection import Ungradable
 from agentflow.labs.exercises.isolation.student_random import SEARCH_SEED, replay_guard, seeded
 from agentflow.labs.exercises.runner import Outcome, Test
+from agentflow.labs.exercises.scenario_runs import Progress, ScenarioRuns
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.simulation.simulation import Simulation, set_rejection
 from agentflow.simulation.spec import scenario_guard
@@ -40,10 +40,13 @@ class _GradedRun(NamedTuple):
         The hash of its events, if the replay must have the same.
     isolated_failure : str
         Its failure, if only the student process can notice that.
+    stopped_at : Progress or None
+        Where a limit ended it. Without that limit, the replay might never end.
     """
 
     fingerprint: int | None = None
     isolated_failure: str = ""
+    stopped_at: Progress | None = None
 
 
 _graded = weakref.WeakKeyDictionary[Any, dict[tuple[Any, int], _GradedRun]]()
@@ -59,7 +62,9 @@ def remember(node: Any, test: Test, seeds: Iterable[int], outcome: Outcome) -> N
     if failure is None or outcome.seed is None:
         return
     if failure.needs_isolation:
-        runs[test.scenario, outcome.seed] = _GradedRun(isolated_failure=failure.message)
+        runs[test.scenario, outcome.seed] = _GradedRun(
+            isolated_failure=failure.message, stopped_at=failure.stopped_at
+        )
     elif (sim := failure.run) is not None and judge_running(sim.trace, sim.trace.at):
         runs[test.scenario, outcome.seed] = _GradedRun(_fingerprint(sim))
 
@@ -67,7 +72,7 @@ def remember(node: Any, test: Test, seeds: Iterable[int], outcome: Outcome) -> N
 def replayed(node: Any, test: Test, seed: int, line: str) -> Any:
     """Return the result of a scenario, or the simulation in which it failed. `line` is the Python of this call."""
     graded = _graded.get(node, {}).get((test.scenario, seed), _GradedRun())
-    runs = ScenarioRuns()
+    runs = ScenarioRuns(graded.stopped_at)
     result, failure = _run(node, test, seed, runs)
     if graded.isolated_failure:
         failure = Failure(

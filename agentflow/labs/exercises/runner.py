@@ -15,12 +15,13 @@ import msgspec
 from agentflow._util.context_variables import setting
 from agentflow.check.properties import checked_properties
 from agentflow.errors import InvalidConfig
-from agentflow.labs.exercises.failures import Failure, ScenarioRuns, check_result, failure_of, raft_in
+from agentflow.labs.exercises.failures import Failure, check_result, failure_of, raft_in
 from agentflow.labs.exercises.hints import hint_for
 from agentflow.labs.exercises.isolation.connection import Limits, Stalled, Stopped, Ungradable
 from agentflow.labs.exercises.isolation.grader_side import StudentProcess
 from agentflow.labs.exercises.isolation.student_random import grader_guard
 from agentflow.labs.exercises.raft_monitor import RaftMonitor
+from agentflow.labs.exercises.scenario_runs import ScenarioRuns
 from agentflow.labs.workloads.result import WorkloadResult
 from agentflow.simulation.node_edits import UnrepeatableScenario
 from agentflow.simulation.replaying.timeline import NOT_REPEATED, watched_live
@@ -249,7 +250,12 @@ class Grader:
         except Stopped as error:
             self._after_stop(test, error)
             return Failure(
-                str(error), runs.failed_in(error), overview=raft_in(error), advice="", needs_isolation=True
+                str(error),
+                runs.failed_in(error),
+                overview=raft_in(error),
+                advice="",
+                needs_isolation=True,
+                stopped_at=runs.progress,
             )
         except Ungradable as error:
             self._end()

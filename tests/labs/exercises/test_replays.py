@@ -13,7 +13,7 @@ from source_mutants import class_of, edited
 
 import agentflow as af
 from agentflow.labs import exercises
-from agentflow.labs.exercises import Exercise, Test
+from agentflow.labs.exercises import Exercise, Limits, Test
 from agentflow.labs.exercises.exercise import GLOMERS, LABS
 from agentflow.labs.exercises.failures import check_result
 from agentflow.labs.exercises.schedules import Schedule
@@ -280,6 +280,27 @@ def test_a_failure_that_only_the_grader_notices_is_stated_until_a_check_passes()
     Node.on_start = lambda self, ctx: None
     assert exercise.check(Node).passed[0]
     assert exercise.replay(Node, "t", 0).check()
+
+
+@pytest.mark.timeout(60)
+def test_a_run_without_end_is_replayed_as_far_as_its_check_got():
+    class Ticks:
+        def on_start(self, ctx):
+            ctx.set_timer("tick", 0.1)
+
+        def on_timer(self, name, ctx):
+            self.on_start(ctx)
+
+    def endless(node, seed):
+        run(node, 1)
+        run(node, 2).run_for(1e12)
+
+    exercise = exercise_of(endless)
+    exercise.limits = Limits(seconds=0.5)
+    [outcome] = exercise.check(Ticks).outcomes
+    sim = exercise.replay(Ticks, "t", 0)
+    assert (sim.seed, sim.now) == (2, pytest.approx(outcome.sim.now, abs=0.11))
+    assert "more than 0.5 s of CPU time" in sim.run_for(1).check().explanation
 
 
 def test_a_shared_variable_fails_the_replay_of_a_scenario_that_returns_nothing():
