@@ -547,7 +547,7 @@ class NodeLines:
             if self.cuts and self.cuts[-1].end is None:
                 self.cuts[-1] = msgspec.structs.replace(self.cuts[-1], end=record.time, end_seq=record.seq)
             if cut:
-                self.cuts.append(_open_cut(record, cut))
+                self.cuts.append(_open_cut(record, cut, self.roles))
         changed = [
             f"{name}={after.get(name, 0)!r}"
             for name in sorted({*before, *after} - set(_CUTS))
@@ -557,11 +557,12 @@ class NodeLines:
             self.marks.append(Incident("", record.time, "fault", ", ".join(changed)))
 
 
-def _open_cut(record: Record, cut: dict[str, Any]) -> Cut:
+def _open_cut(record: Record, cut: dict[str, Any], masters: set[NodeId]) -> Cut:
     """Return the interval that begins with these network settings."""
     sides, apart = tuple(map(tuple, cut.get("partition", ()))), list(cut.get("isolated", ()))
     single = [side[0] for side in sides if len(side) == 1]
-    if len(single) == len(sides) - 1:  # all the other nodes stay together
+    # A master that is in no group keeps its links, so nobody is cut off from all.
+    if len(single) == len(sides) - 1 and masters <= set().union(*sides):  # all the other nodes stay together
         sides, apart = (), single + apart
     ways = tuple(map(tuple, cut.get("cut", ())))
     return Cut(record.time, None, tuple(dict.fromkeys(apart)), _cut_words(cut), sides, ways, record.seq)
