@@ -22,6 +22,7 @@ TERMS: Final = (
     ("#d6cf7e", "#1c1d20"),
     ("#8c3b5e", "#ffffff"),
     ("#a5e0f2", "#1c1d20"),
+    ("#5c7034", "#ffffff"),
 )
 """The fill and text colours that terms cycle through. They remain distinct for colour-blind readers."""
 
@@ -33,6 +34,7 @@ TERM_LINES: Final = (
     ("#837b1e", "#d6cf7e"),
     ("#8c3b5e", "#e08cb0"),
     ("#1c8fb5", "#a5e0f2"),
+    ("#4f6426", "#9cc25a"),
 )
 """The terms' colours for thin lines and arrowheads, which need more contrast: (light theme, dark theme)."""
 
@@ -237,7 +239,7 @@ def term_class(term: int) -> int:
 
     Examples
     --------
-    >>> [term_class(term) for term in (1, 7, 8)]
-    [0, 6, 0]
+    >>> [term_class(term) for term in (1, 8, 9)]
+    [0, 7, 0]
     """
     return (term - 1) % len(TERMS)

@@ -142,7 +142,7 @@ export function fit(value, most) {
   return `${text.slice(0, end)}…`;
 }
 
-const TERM_COLOURS = 7;
+const TERM_COLOURS = 8;
 
 /** Return the index of a term's colour, as `pictures/theme.py` does. */
 export function term(number) {

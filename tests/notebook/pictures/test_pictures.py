@@ -153,8 +153,8 @@ def test_the_saved_panel_has_the_work_on_the_left_and_raft_on_the_right_with_the
     assert "<title>entry " in panel.cluster_svg(new_cluster(), opens_log=True)
 
 
-def test_the_seven_terms_of_figure_7_have_a_colour_each():
-    assert len({theme.TERMS[theme.term_class(term)] for term in range(1, 8)}) == 7
+def test_the_eight_terms_of_figure_7_have_a_colour_each():
+    assert len({theme.TERMS[theme.term_class(term)] for term in range(1, 9)}) == 8
 
 
 def test_a_candidate_is_dashed_and_wears_its_votes(new_cluster):
