@@ -117,7 +117,7 @@ def _chosen(sim: Simulation, state: str | Callable[[Any], Any]) -> tuple[list[Ch
 
 
 def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
-    """Replay the run, and list the attributes that each event changed; at a start, all that ever change."""
+    """Replay the run, and list the attributes that each event changed, also a restart; at a start, all that ever change."""
     seen: list[tuple[int, NodeId, dict[str, str]]] = []
     records = sim.observed(lambda machine, seq: seen.append((seq, machine.name, _attributes(machine.node))))
     first: dict[NodeId, dict[str, str]] = {}
@@ -126,17 +126,25 @@ def _changed_attributes(sim: Simulation) -> tuple[list[Change], Trace]:
     }
     ends = [(record.seq, record.node, None) for record in records if record.kind in _ENDS]
     before: dict[NodeId, dict[str, str]] = {}
+    down: set[NodeId] = set()
     found = []
-    for seq, node, now in sorted([*seen, *ends], key=lambda each: each[0]):
-        old, new = before.get(node, {}), now or {}
-        before[node] = new
-        parts = [
-            f"{name}={value}" for name, value in new.items() if name in varying and old.get(name) != value
-        ]
-        parts += [f"{name} deleted" for name in old if name not in new]
-        if parts and now is not None:
+    for seq, node, new in sorted([*seen, *ends], key=lambda each: each[0]):
+        if new is None:
+            down.add(node)
+            continue
+        old, before[node] = before.get(node, {}), new
+        parts = _differences(old, new, varying)
+        if node in down and not parts:  # it has lost nothing
+            parts = _differences({}, new, varying)
+        down.discard(node)
+        if parts:
             found.append(Change(seq, node, ", ".join(parts)))
     return found, records
+
+
+def _differences(old: dict[str, str], new: dict[str, str], names: set[str]) -> list[str]:
+    changed = [f"{name}={value}" for name, value in new.items() if name in names and old.get(name) != value]
+    return changed + [f"{name} deleted" for name in old if name not in new]
 
 
 def _of_node(node: Any, name: str) -> Any:
