@@ -54,7 +54,9 @@ export function pinNotices(root) {
   let top = 0;
   for (const notice of (root.parentElement?.closest(".af-live") ?? root).querySelectorAll(".af-pinned:not(:empty)")) {
     for (let each = root; each; each = each.parentElement) if (each.scrollTop) top = Math.max(top, each.getBoundingClientRect().top);
-    const lowest = notice.closest(".af-live").getBoundingClientRect().bottom - notice.offsetHeight;
+    // They stop above a player's diagram, whose time axis they would cover.
+    const view = notice.closest(".af-live");
+    const lowest = (view.querySelector(".af-body:has(~.af-part [data-testid=af-diagram])") ?? view).getBoundingClientRect().bottom - notice.offsetHeight;
     notice.style.top = `${Math.max(0, Math.min(top, lowest) - notice.parentElement.getBoundingClientRect().top)}px`;
     top += notice.offsetHeight; // the notices of an opened run go below the panel's
   }
