@@ -42,6 +42,7 @@ from agentflow.simulation.replaying.replay import (
 )
 from agentflow.simulation.replaying.script import Position, source_of
 from agentflow.simulation.states import PropertyWatcher, StopReplay
+from agentflow.simulation.story import MANUAL_KINDS
 from agentflow.simulation.world import World
 
 NOT_REPEATED = "the run could not be repeated"
@@ -181,8 +182,9 @@ class Timeline(Generic[S]):
         driver, acts = world.driver, self._acts
         mark, is_queued = Mark(0.0, 0, 0), False
         while world.trace.next <= record.seq:
-            # A manual request that is still queued is undone together with its effects.
-            mark = mark if is_queued else Mark(driver.now, driver.steps, world.acted)
+            # A manual request that is still queued is undone together with its effects. A fault is not one of them.
+            if not is_queued or record.kind in MANUAL_KINDS:
+                mark = Mark(driver.now, driver.steps, world.acted)
             is_queued = False
             if world.acted < len(acts) and acts[world.acted].step <= driver.steps:
                 apply_act(world, acts[world.acted])
