@@ -57,9 +57,15 @@ def program_path() -> str:
 
 def variable_of(value: object, default: str = "") -> str:
     """Return the name of the notebook's or script's variable that has this value, for code that can be pasted."""
-    variables = getattr(current_shell(), "user_ns", None) or vars(sys.modules["__main__"])
-    names = (name for name, each in list(variables.items()) if each is value and not name.startswith("_"))
+    names = (
+        name for name, each in list(user_variables().items()) if each is value and not name.startswith("_")
+    )
     return next(names, default)
+
+
+def user_variables() -> dict[str, Any]:
+    """Return the variables of the notebook or the script."""
+    return getattr(current_shell(), "user_ns", None) or vars(sys.modules["__main__"])
 
 
 def current_cell() -> tuple[str, int] | None:

@@ -171,6 +171,11 @@ class VirtualDriver:
         return not self.host.busy and due > self.now
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no event will happen, however much time passes."""
+        return not self.host.busy and not self._heap and self.host.timers.next == math.inf
+
+    @property
     def planned(self) -> int:
         """The number of events ever scheduled, for use with `is_due`."""
         return self._sequence
