@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
+
 from agentflow._util.text import short_repr
 from agentflow.cluster.api import ClusterAPI, backend_of
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
@@ -27,13 +29,18 @@ def logs_of(cluster: ClusterAPI, newest_of_master: int = 0) -> list[Log]:
         cells.setdefault(node, []).append(Cell(index, term, committed, text, kind))
     logs = []
     for node, master in cluster.masters_up().items():
-        base = master.raft.log.base if master else (cluster.stored(node) or Stored()).snapshot.index
-        logs.append(Log(node, tuple(cells.get(node, ())), master is not None, base=base))
+        own = tuple(cells.get(node, ()))
+        if master is not None:
+            logs.append(Log(node, own, base=master.raft.log.base))
+        else:
+            stored = cluster.stored(node) or Stored()
+            hard = stored.hard_state
+            logs.append(Log(node, own, up=False, base=stored.snapshot.index, term=hard.term, vote=hard.vote))
     deployment = backend_of(cluster).deployment
     replicas = {node: _replica(deployment.host, node) for node in deployment.custom.factories}
     for node, replica in replicas.items():
         if replica:
-            logs.append(log_of(node, replica))
+            logs.append(msgspec.structs.replace(log_of(node, replica), vote=_vote(deployment.host, node)))
         elif deployment.host.state(node) == "down" and any(replicas.values()):
             logs.append(Log(node, up=False, status="down before it saved a log"))
     return logs
@@ -45,7 +52,23 @@ def log_of(node: str, replica: Replica) -> Log:
         Cell(index, term, index <= replica.commit, short_repr(command))
         for index, (term, command) in enumerate(replica.log, replica.base + 1)
     )
-    return Log(node, cells, replica.role != "down", f"{replica.role}, term {replica.term}", replica.base)
+    status = f"{replica.role}, term {replica.term}"
+    return Log(node, cells, replica.role != "down", status, replica.base, replica.role, replica.term)
+
+
+def _stable(host: Host, name: str) -> Any:
+    """Return the `self.stable` of a custom node, from its disk if it is down."""
+    machine = host.machine(name)
+    if isinstance(machine, CallbackMachine):
+        return getattr(machine.node, "stable", {})
+    disk: Any = host.disk(name)
+    return disk.load()
+
+
+def _vote(host: Host, name: str) -> str | None:
+    """Return the candidate that a custom node has voted for, or "" if it keeps no `stable["vote"]`."""
+    vote = _stable(host, name).get("vote", "")
+    return None if vote is None else str(vote)
 
 
 def _replica(host: Host, name: str) -> Replica | None:
@@ -53,11 +76,11 @@ def _replica(host: Host, name: str) -> Replica | None:
     machine = host.machine(name)
     if isinstance(machine, CallbackMachine):
         node = machine.node
-        stable, role = getattr(node, "stable", {}), str(getattr(node, "role", "up"))
+        role = str(getattr(node, "role", "up"))
         commit = getattr(node, "settled", getattr(node, "commit", 0))
     else:
-        disk: Any = host.disk(name)
-        stable, role, commit = disk.load(), "down", 0
+        role, commit = "down", 0
+    stable = _stable(host, name)
     term, base, log = stable.get("term"), stable.get("base", 0), stable.get("log")
     if not (type(term) is type(base) is int and is_log(log)):
         return None

@@ -144,7 +144,7 @@ def test_the_slider_marks_faults_and_repairs():
     sim.run_for(5).restart("master-1")
     sim.run_for(5).partition({"master-2"}, {"master-1", "master-3"})
     marks = played(sim.run_for(5))[1]["marks"]
-    assert [mark[1:] for mark in marks] == [
+    assert [[*mark[1:3], round(mark[3], 6)] for mark in marks] == [
         ["bad", "master-1 was killed; worker-1 was killed at 10 s", 10],
         ["good", "master-1 restarted at 15 s", 15],
         ["bad", "master-2 is cut off at 20 s", 20],

@@ -12,8 +12,9 @@ import msgspec
 from agentflow.notebook.live.scene import number
 from agentflow.notebook.pictures import svg
 from agentflow.notebook.pictures.film import stage_svg
+from agentflow.observe.status.captions import Caption
 from agentflow.observe.status.election_log import Election, ElectionLog
-from agentflow.observe.status.narration import course
+from agentflow.observe.status.film_script import course
 from agentflow.observe.status.spacetime import spacetime
 
 MARGIN_SECS: Final = 1e-5
@@ -43,7 +44,9 @@ def _film(election: Election) -> dict[str, Any]:
     script = course(records, chart)
     masters = tuple(sorted({each.master.id for each in script.phases}, key=lambda name: (len(name), name)))
     if not election.winner:
-        script = msgspec.structs.replace(script, lines=(*script.lines, (last + MARGIN_SECS, NO_WINNER)))
+        script = msgspec.structs.replace(
+            script, lines=(*script.lines, Caption(last + MARGIN_SECS, -1, NO_WINNER))
+        )
     return {
         "number": election.number,
         "took": svg.seconds(last - election.start),

@@ -16,13 +16,14 @@ from typing import Final
 from agentflow._util.text import plural
 from agentflow.notebook.html import escape
 from agentflow.notebook.pictures import svg
-from agentflow.notebook.pictures.logs import LEGEND, Cell, cell
+from agentflow.notebook.pictures.logs import LEGEND, Cell, cell, overwritten_mark
 from agentflow.notebook.pictures.picture import FILM_OF
 from agentflow.notebook.pictures.ring import WIDTH, Ring
 from agentflow.notebook.pictures.svg import n
 from agentflow.notebook.pictures.theme import style_within, term_class
 from agentflow.notebook.pictures.time_axis import axis
-from agentflow.observe.status.narration import FilmScript, TimerSpan, headline
+from agentflow.observe.status.film_script import NEVER, FilmScript, Position, TimerSpan
+from agentflow.observe.status.narration import headline
 from agentflow.observe.status.spacetime import Hop, SpaceTime
 
 WIDE: Final = 960.0
@@ -108,10 +109,14 @@ class _Film:
         self.chart, self.course, self.width = chart, course, width
         self.inner = width - 2 * PAD
         happenings = [(hop.sent, hop.sent if hop.ended is None else hop.ended) for hop in chart.hops]
-        happenings += [(at, at) for at, _ in course.lines]
+        happenings += [(each.time, each.time) for each in course.lines]
         [self.band] = axis(chart.start, chart.end, happenings, self.inner, 1)
-        self.edges = [*sorted({chart.start, *(at for at, _ in course.lines)}), chart.end]
-        """The times between which the steps lie. Each caption begins a step."""
+        self.captioned = [Position(each.time, each.seq) for each in course.lines]
+        begins_with_caption = bool(self.captioned) and self.captioned[0].time <= chart.start
+        opening = [] if begins_with_caption else [Position(chart.start)]
+        self.edges = [*opening, *self.captioned, Position(chart.end, math.inf)]
+        """The positions between which the steps lie. Each caption begins a step."""
+        self.edges_px = [self.band.x(each.time) for each in self.edges]
         played = list(itertools.accumulate(self._step_secs(flight_secs), initial=0.0))
         self.shares = [each / played[-1] for each in played]
         """The fraction of the film that has played at each of the `edges`."""
@@ -136,23 +141,25 @@ class _Film:
         flights = [self.band.x(hop.ended) - self.band.x(hop.sent) for hop in self.chart.hops if hop.ended]
         usual = median(flights) if flights else 0.0
         secs_per_px = min(flight_secs / usual, SECONDS[1] / self.inner) if usual > 0 else 0.0
-        places = map(self.band.x, self.edges)
-        return [max(READING_SECS, (right - left) * secs_per_px) for left, right in itertools.pairwise(places)]
+        widths = (right - left for left, right in itertools.pairwise(self.edges_px))
+        return [max(READING_SECS, width * secs_per_px) for width in widths]
 
-    def share(self, time: float) -> float:
-        """Return the fraction of the film that has played at a simulated time."""
-        step = bisect.bisect_right(self.edges, time, 1, len(self.edges) - 1) - 1
-        left, right = map(self.band.x, self.edges[step : step + 2])
-        within = min(1.0, max(0.0, (self.band.x(time) - left) / (right - left))) if right > left else 0.0
+    def share(self, at: Position) -> float:
+        """Return the fraction of the film that has played at a position."""
+        step = bisect.bisect_right(self.edges, at, 1, len(self.edges) - 1) - 1
+        left, right = self.edges_px[step : step + 2]
+        if right > left:
+            within = min(1.0, max(0.0, (self.band.x(at.time) - left) / (right - left)))
+        else:
+            # No time passes in this step. What follows its caption leads up to the next one, if there is one.
+            within = float(at > self.edges[step] and step + 2 < len(self.edges))
         return self.shares[step] + within * (self.shares[step + 1] - self.shares[step])
 
     def _steps(self) -> str:
-        """List the steps, each with its captions."""
-        texts: dict[float, list[str]] = {}
-        for at, text in self.course.lines:
-            texts.setdefault(at, []).append(text)
-        captions = ["; ".join(texts.get(at, ["the initial state"])) for at in self.edges[:-1]]
-        return self.frames.steps(self.shares, captions)
+        """List the steps, each with its caption."""
+        captions = [each.text for each in self.course.lines]
+        opening = ["the initial state"] * (len(self.edges) - 1 - len(captions))
+        return self.frames.steps(self.shares, opening + captions)
 
     def stage_document(self) -> str:
         """Return the SVG of the nodes and messages alone."""
@@ -163,13 +170,11 @@ class _Film:
             f"<style>{style_within('svg')}</style>{self.frames.css()}{self._steps()}{stage}</svg>"
         )
 
-    def during(self, begin: float, end: float, part: str) -> str:
-        """Show a part between two simulated times. It is in the final frame only if it ends after the film."""
-        return self.frames.shown(
-            0.0 if begin <= self.chart.start else min(self.share(begin), LAST_CHANGE),
-            1.0 if end > self.chart.end else min(self.share(end), LAST_CHANGE),
-            part,
-        )
+    def during(self, begin: Position, end: Position, part: str) -> str:
+        """Show a part between two positions. It is in the final frame only if it ends after the film."""
+        first = min(self.share(begin), LAST_CHANGE)
+        last = 1.0 if end.time > self.chart.end else min(self.share(end), LAST_CHANGE)
+        return self.frames.shown(first, last, part) if first < last else ""
 
     def document(self, theme: str) -> str:
         """Return the complete SVG."""
@@ -225,10 +230,13 @@ class _Film:
                 for a, b in itertools.combinations(self.at, 2)
                 if cut.separates(a, b) and (a in self.masters or b in self.masters) and {a, b} <= ends
             )
-            parts.append(self.during(cut.start, math.inf if cut.end is None else cut.end, walls))
+            healed = NEVER if cut.end is None else Position(cut.end, cut.end_seq)
+            parts.append(self.during(Position(cut.start, cut.start_seq), healed, walls))
         for phase in self.course.phases:
             if phase.master.id in self.at:
-                parts.append(self.during(phase.start, phase.end, self.ring.master(phase.master)))
+                parts.append(
+                    self.during(phase.start, phase.end, self.ring.master(phase.master, disk=phase.disk))
+                )
         parts += [self._timer(each) for each in self.course.timers if each.master in self.at]
         for node in self.others:
             x, y = self.at[node]
@@ -248,8 +256,9 @@ class _Film:
         """Animate an election timer as an arc around its master, which closes at the timeout."""
         (x, y), r = self.at[timer.master], self.r + 5
         arc = f"<path d='M{n(x)} {n(y - r)}a{n(r)} {n(r)} 0 0 1 0 {n(2 * r)}a{n(r)} {n(r)} 0 0 1 0 {n(-2 * r)}' class='ink none' stroke-width='2' pathLength='1'/>"
-        drawn = self.frames.draws(self.share(timer.start), self.share(timer.due), timer.share, arc)
-        return self.during(timer.start, timer.end, drawn)
+        start = Position(timer.start, math.inf)
+        drawn = self.frames.draws(self.share(start), self.share(Position(timer.due)), timer.share, arc)
+        return self.during(start, Position(timer.end), drawn)
 
     # --- messages -------------------------------------------------------------------------------------------
 
@@ -263,8 +272,8 @@ class _Film:
         x1, y1, x2, y2 = x1 + dx, y1 + dy, x2 - dx, y2 - dy
         room = min(x1, x2) - svg.measure(label, 10) > 8
         outside = "end" if x1 + x2 < self.stage - 1 and room else ""
-        begin = self.share(max(self._departure(hop), self.chart.start))
-        end = self.share(self.chart.end if hop.ended is None else hop.ended)
+        begin = self.share(self._departure(hop))
+        end = self.share(self.edges[-1] if hop.ended is None else Position(hop.ended, hop.ended_seq))
         lost = ""
         if hop.lost:
             x2, y2 = (x1 + x2) / 2, (y1 + y2) / 2
@@ -274,15 +283,18 @@ class _Film:
         end = max(end, begin + 0.2 / self.frames.seconds)
         return self.frames.flies(begin, min(end, 1.0), (x1, y1, x2, y2), _message(hop, label, outside)) + lost
 
-    def _departure(self, hop: Hop) -> float:
-        """Return when a message sets off. A vote leaves with its caption, although it is first written to disk."""
+    def _departure(self, hop: Hop) -> Position:
+        """Return when a message sets off. A vote leaves as it is cast, although it is first written to disk."""
+        sent = Position(hop.sent, hop.sent_seq)
         if hop.type != "MsgVoteResp":
-            return hop.sent
+            return sent
         request = ("MsgVote", hop.destination, hop.source)
         arrivals = (
-            each.ended for each in self.chart.hops if (each.type, each.source, each.destination) == request
+            Position(each.ended, each.ended_seq)
+            for each in self.chart.hops
+            if (each.type, each.source, each.destination) == request and each.ended is not None
         )
-        return max((at for at in arrivals if at is not None and at <= hop.sent), default=hop.sent)
+        return max((at for at in arrivals if at <= sent), default=sent)
 
     # --- logs -----------------------------------------------------------------------------------------------
 
@@ -301,26 +313,39 @@ class _Film:
                 x, y = names + (each.index - first) * CELL_PX, row[each.master]
                 drawn = cell(Cell(each.index, each.term, each.committed), x, y)
                 parts.append(self.during(each.start, each.end, drawn))
+        for line, (begin, end) in zip(self.course.lines, self._caption_spans(0), strict=True):
+            marks = [
+                overwritten_mark(index, term, names + (index - first) * CELL_PX, row[line.node])
+                for index, term in line.overwritten
+                if index >= first and line.node in row
+            ]
+            parts += [self.during(begin, end, each) for each in marks]
         return "".join(parts), 24.0 + 27 * len(row)
 
     # --- captions and time axis -------------------------------------------------------------------------------------
 
+    def _caption_spans(self, back: int) -> list[tuple[Position, Position]]:
+        """Return for each caption the interval in which exactly `back` others have followed it."""
+        begins = [*self.captioned, *[NEVER] * (back + 1)]
+        return list(itertools.pairwise(begins[back:]))
+
     def _lines(self, count: int, room: float) -> str:
         """Draw the scrolling captions, with the newest at the bottom in bold."""
-        text = self.course.lines
+        spans = [self._caption_spans(back) for back in range(count)]
         parts = []
-        for i, (begin, words) in enumerate(text):
-            time = svg.text(
-                0, 0, f"{begin * 1000:.1f} ms" if self.chart.end < 1 else f"{begin:.3f} s", "m", 11
-            )
-            for back in range(count):
-                follows = text[i + back + 1][0] if i + back + 1 < len(text) else math.inf
-                line = svg.text(60, 0, words, "m" if back else "t b", 12, width=room - 60)
-                if follows > begin:
-                    y = LINE_PX * (count - back)
-                    parts.append(self.during(begin, follows, svg.group(0, y, time, line)))
-                begin = follows
+        for i, caption in enumerate(self.course.lines):
+            when = self._time_label(caption.time)
+            for back in range(min(count, len(self.captioned) - i)):
+                line = svg.text(60, 0, caption.text, "m" if back else "t b", 12, width=room - 60)
+                drawn = svg.group(0, LINE_PX * (count - back), svg.text(0, 0, when, "m", 11), line)
+                parts.append(self.during(*spans[back][i], drawn))
         return "".join(parts)
+
+    def _time_label(self, time: float) -> str:
+        """Write the time of a caption. It is rounded up, because the caption is not true any earlier."""
+        if self.chart.end < 1:
+            return f"{math.ceil(round(time * 10_000, 6)) / 10:.1f} ms"
+        return f"{math.ceil(round(time * 1000, 6)) / 1000:.3f} s"
 
     def _clock(self) -> str:
         """Draw the time axis with a moving playhead."""
@@ -340,7 +365,7 @@ class _Film:
             x = min(max(tick.x, half), right - half)
             parts.append(svg.line(tick.x, 0, tick.x, 8, "wire"))
             parts.append(svg.text(x, 20, tick.label, "m", 10, "middle"))
-        stops = list(zip(self.shares, map(self.band.x, self.edges), strict=True))
+        stops = list(zip(self.shares, self.edges_px, strict=True))
         parts.append(self.frames.runs(stops, svg.rect(-1.5, -4, 3, 16, "bluefill", 1.5)))
         return "".join(parts)
 

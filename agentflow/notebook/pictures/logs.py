@@ -39,13 +39,19 @@ class Cell(msgspec.Struct, frozen=True):
 
 
 class Log(msgspec.Struct, frozen=True):
-    """A node's log. `status` is drawn in front of it, and a snapshot replaces the entries up to `base`."""
+    """A node's log. `status` is drawn in front of it, and a snapshot replaces the entries up to `base`.
+
+    `role` is that of a custom node. `term` and `vote` are those of a custom node, or on the disk of a crashed master.
+    """
 
     node: str
     cells: tuple[Cell, ...] = ()
     up: bool = True
     status: str = ""
     base: int = 0
+    role: str = ""
+    term: int = 0
+    vote: str | None = None
 
 
 def describe(logs: Sequence[Log]) -> str:
@@ -142,3 +148,9 @@ def cell(each: Cell, x: float, y: float) -> str:
         ink = "t"
     words = f"entry {each.index}, term {each.term}, {state}" + (f": {each.text}" if each.text else "")
     return svg.hint(words, box, svg.text(x + 11, y + 14.5, number, ink, 11, "middle", 21))
+
+
+def overwritten_mark(index: int, term: int, x: float, y: float) -> str:
+    """Draw a frame around the place of an entry that has just been overwritten."""
+    frame = svg.rect(x - 1, y - 1, 24, 23, "badline none", 4, " stroke-width='2'")
+    return svg.hint(f"entry {index} of term {term} was overwritten", frame)

@@ -43,9 +43,9 @@ from agentflow.notebook.pictures.svg import with_note
 from agentflow.observe.status import ClusterStatus, published, published_run
 from agentflow.observe.status.details import LeaseStatus, leases, mailboxes, waiting_in_cluster
 from agentflow.observe.status.field_selector import MISSING, FieldSelector
+from agentflow.observe.status.film_script import course
 from agentflow.observe.status.lease_chart import lease_chart
 from agentflow.observe.status.message_labels import brief, short
-from agentflow.observe.status.narration import course
 from agentflow.observe.status.spacetime import MAX_HOPS, MAX_ORDERED_HOPS, SpaceTime, spacetime
 from agentflow.observe.status.statuses import LAST_SEEN
 from agentflow.simulation.node_states import Recorded, changes

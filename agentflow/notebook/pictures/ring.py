@@ -52,11 +52,15 @@ class Ring:
             x = width / 2 + across * math.sin(angle)
             self.at[name] = (round(x, 1), round(top + (bottom - top) * down, 1))
 
-    def master(self, master: MasterStatus, *, is_cut_off: bool = False) -> str:
-        """Draw a master in its place, with its name."""
+    def master(self, master: MasterStatus, *, is_cut_off: bool = False, disk: str = "") -> str:
+        """Draw a master in its place, with its name. The term of a crashed one is known only if `disk` describes it."""
         label = self._name_outside(master) if self.is_crowded else self._name_and_role(master, is_cut_off)
-        tip = f"{master.id}: {role_label(master)}, term {master.term}, commit {master.commit}"
-        return svg.hint(tip, disc(master, *self.at[master.id], self.radius), label)
+        tip = f"{master.id}: {role_label(master)}"
+        if disk:
+            tip += f"; {disk}"
+        elif master.state in ("up", "paused"):
+            tip += f", term {master.term}" + (f", commit {master.commit}" if master.commit else "")
+        return svg.hint(tip, disc(master, *self.at[master.id], self.radius, has_disk=bool(disk)), label)
 
     def _name_outside(self, master: MasterStatus) -> str:
         x, y = self.at[master.id]
@@ -120,12 +124,15 @@ def _wires(status: ClusterStatus, at: dict[str, tuple[float, float]]) -> list[st
     return parts
 
 
-def disc(master: MasterStatus, x: float, y: float, r: float) -> str:
+def disc(master: MasterStatus, x: float, y: float, r: float, *, has_disk: bool = False) -> str:
     """Draw a master with its term: filled if it leads, dashed and with its votes as dots if it is a candidate."""
     colour = term_class(master.term)
     outline = f"a{colour}" if master.term else "wire"
     parts = [svg.circle(x, y, r, "bg")]
-    if master.state == "down":
+    if master.state == "down" and has_disk and r >= 20:
+        parts += [svg.circle(x, y, r, "down", 1.6), svg.cross(x, y - 9, 5.5, "down", 2)]
+        parts.append(svg.text(x, y + 11, f"term {svg.term(master.term)}", "m", 11, "middle"))
+    elif master.state == "down":
         parts += [svg.circle(x, y, r, "down", 1.6), svg.cross(x, y, r * 0.34, "down", 2)]
     elif master.state == "paused":
         parts.append(svg.circle(x, y, r, outline, 2.4))

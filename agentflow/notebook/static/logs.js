@@ -36,14 +36,19 @@ function logColumns({ data, ui }, last) {
   return { first: Math.max(1, last - entries + 1), pitch: ENTRY_PX.usual };
 }
 
-/** Draw an entry with its term and, if there is room, with what it holds. */
-function logEntry(log, [index, t], [kind, text] = [], pitch) {
+/** Draw the place of an entry that this step has removed, and that nothing has replaced. */
+function removedEntry([index, t]) {
+  return h("i", { key: index, class: "af-cell af-overwritten", title: `entry ${index} of term ${t} was removed in this step` }, h("s", null, t));
+}
+
+/** Draw an entry with its term and, if there is room, with what it holds. `old` is the term of the one that it has just overwritten. */
+function logEntry(log, [index, t], [kind, text] = [], pitch, old) {
   const committed = index <= log.commit;
   const special = kind === "no-op" || kind === "configuration";
   const holds = special ? `${kind} (${text})` : text;
   return h("i", {
-    key: index, title: `entry ${index} of term ${t}, ${committed ? "committed" : "not known to be committed"}${holds ? `: ${holds}` : ""}`,
-    class: `af-cell${committed ? "" : " af-open"}${special ? ` af-${kind}` : ""}`,
+    key: index, title: `entry ${index} of term ${t}, ${committed ? "committed" : "not known to be committed"}${holds ? `: ${holds}` : ""}${old ? `; it has overwritten one of term ${old}` : ""}`,
+    class: `af-cell${committed ? "" : " af-open"}${special ? ` af-${kind}` : ""}${old ? " af-overwritten" : ""}`,
     style: committed ? `background:var(--af-t${term(t)});color:var(--af-k${term(t)})` : `border-color:var(--af-a${term(t)});background:color-mix(in srgb,var(--af-t${term(t)}) 30%,transparent)`,
   }, t < 1000 ? t : h("span", { class: "af-long" }, brief(t, t < 1e4 ? 1 : 2)),
     pitch >= ENTRY_PX.labelled ? h("span", { key: "holds", class: "af-holds" }, special ? kind : text) : null);
@@ -58,16 +63,20 @@ function logEntries(data, log, { first, pitch }) {
   if (log.state === "down" && !log.contents) return h("span", { key: "c", class: "af-soft" }, "its log is read from disk at restart");
   const start = logStart(log, first);
   const compacted = start - first;
+  const overwritten = data.overwritten?.[log.id] ?? [];
+  const oldTerms = new Map(overwritten);
   return [
     first > 1 && log.last ? h("span", { key: "b", class: "af-before", title: "earlier entries" }, `+${brief(Math.min(start, first) - 1)}`) : null,
     compacted > 0 ? h("span", { key: "s", class: "af-compacted", style: `width:${compacted * pitch - 3}px`, title: `snapshot up to entry ${start - 1}` }) : null,
-    log.tail.map((entry, i) => entry[0] >= first && logEntry(log, entry, data.contents?.[log.contents[i]], pitch)),
+    log.tail.map((entry, i) => entry[0] >= first && logEntry(log, entry, data.contents?.[log.contents[i]], pitch, oldTerms.get(entry[0]))),
+    overwritten.filter(([index]) => index > log.last && index >= first).map(removedEntry),
     log.last ? null : h("span", { key: "e", class: "af-soft" }, "no entries"),
   ];
 }
 
 function logNumbers(data, log) {
   if (!data.contents) return log.state === "down" ? "" : [`commit ${count(log.commit)}`, h("small", null, `of ${count(log.last)}`)];
+  if (log.disk) return log.disk.split(/, (.*)/, 2).map((part, i) => (i ? h("small", null, part) : part));
   const [match, next] = data.peers[log.id] || [];
   // Not "1 / 3", which is how the player's diagram writes an entry.
   return [log.state === "down" ? "on disk" : `commit ${count(log.commit)}`,
@@ -81,7 +90,8 @@ function logIndices({ first }, last) {
       Array.from({ length: last - first + 1 }, (_, i) => h("small", null, i % step ? "" : first + i))));
 }
 
-function logLegend({ contents = [] }, rows, { first }) {
+function logLegend({ contents = [], overwritten = {} }, rows, { first }) {
+  if (Object.keys(overwritten).length) return "number: term · red frame: overwritten in this step · struck out: removed";
   const has = (kind) => contents.some((each) => each[0] === kind);
   const compacted = rows.some((log) => log.last && logStart(log, first) > first);
   return `number: term · solid: known to be committed${has("no-op") ? " · round: no-op" : ""}${has("configuration") ? " · underlined: configuration" : ""}${compacted ? " · line: snapshot" : ""}`;
@@ -91,7 +101,7 @@ function logLegend({ contents = [] }, rows, { first }) {
 export function logs(state) {
   const { data } = state;
   const rows = [...data.masters, ...(data.own_logs || [])];
-  const last = Math.max(0, ...rows.map((each) => each.last));
+  const last = Math.max(0, ...rows.map((each) => each.last), ...Object.values(data.overwritten ?? {}).flat().map(([index]) => index));
   const columns = logColumns(state, last);
   const legend = logLegend(data, rows, columns);
   return h("div", { key: "logs", class: "af-part" },

@@ -102,7 +102,12 @@ function disc(state, ui, master, at, size, name) {
   const dim = word === "crashed" || word === "paused";
   const stands = word.includes("candidate");
   const arm = Math.min(7, size * 0.6);
-  const label = word && master.role ? `${master.id}: ${word}, term ${master.term}, commit ${master.commit} of ${master.last}` : `${master.id}: ${word || "up"}`;
+  // Only the player reads the disk of a crashed master.
+  const isKnown = master.role && word !== "crashed" && word !== "starting";
+  const facts = master.disk ? `; ${master.disk}` : isKnown ? `, term ${master.term}, commit ${master.commit} of ${master.last}` : "";
+  const label = `${master.id}: ${word || "up"}${facts}`;
+  const showsDisk = Boolean(master.disk) && size >= 20;
+  const crossY = showsDisk ? y - 9 : y;
   return selectable(state, ui, master.id, label,
     h("circle", { cx: x, cy: y, r: size + (size < 15 ? 2 : 8), class: "af-pick" }),
     h("circle", {
@@ -112,7 +117,8 @@ function disc(state, ui, master, at, size, name) {
     }),
     leads ? h("circle", { key: "ring", cx: x, cy: y, r: size + 4.5, class: "af-ring2", style: `stroke:var(--af-a${colour})` }) : null,
     !leads && !dim && master.timeout_share > 0.01 ? h("path", { key: "fuse", d: arc(x, y, size + 5, master.timeout_share), class: "af-fuse" }) : null,
-    word === "crashed" ? h("path", { key: "x", d: `M${x - arm} ${y - arm}L${x + arm} ${y + arm}M${x - arm} ${y + arm}L${x + arm} ${y - arm}`, class: "af-cross" }) : null,
+    word === "crashed" ? h("path", { key: "x", d: `M${x - arm} ${crossY - arm}L${x + arm} ${crossY + arm}M${x - arm} ${crossY + arm}L${x + arm} ${crossY - arm}`, class: "af-cross" }) : null,
+    showsDisk ? h("text", { key: "disk", x, y: y + 12, class: "af-sub" }, `term ${master.term}`) : null,
     word === "paused" ? h("path", { key: "p", d: `M${x - 4} ${y - 8}V${y + 8}M${x + 4} ${y - 8}V${y + 8}`, class: "af-cross" }) : null,
     !dim && word && master.role && size > 10 ? termLabel(master.term, at, size, leads ? `fill:var(--af-k${colour})` : "") : null,
     stands ? master.votes.map((_, i) => h("circle", { key: `v${i}`, cx: x + (i - (master.votes.length - 1) / 2) * 9, cy: y - size - 9, r: 3.2, style: `fill:var(--af-a${colour})` })) : null,

@@ -8,8 +8,8 @@ of a call, `descriptions` adds the calls of its inputs,
 from the cache, and `stale_results` which from code that has been edited since.
 `work` merges a cluster's runs by name and measures its throughput, and `slots` sums up its workers. The rest is computed from the
 trace: `milestones` finds faults and elections, `spacetime` builds space-time diagrams, `graph_run` follows
-custom nodes on their graph, and `narration` writes
-their headlines and the captions of films. `message_labels` and `record_labels` describe single messages and
+custom nodes on their graph, and `narration` writes their headlines. `captions` tells what masters did, for the player
+and for `film_script`. `message_labels` and `record_labels` describe single messages and
 events, and `field_selector` reads the field that the user chose to show. `traffic` counts the messages between agents.
 
 Invariant: a status is read in one iteration of the loop and is immutable. Drawing it never queries the cluster.

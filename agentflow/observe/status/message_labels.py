@@ -273,8 +273,10 @@ def _client(message: Any) -> MessageLabel:
         return MessageLabel("client", words, words, 0, True, weight=2)
     if isinstance(message, talk.Updates):
         return _updates(message.runs)
+    if isinstance(message, talk.Follow):
+        return MessageLabel("client", "", "follow", weight=4)
     word = type(message).__name__.lower()
-    return MessageLabel("client", "" if word == "follow" else word, word, weight=4)
+    return MessageLabel("client", word, word, 0, True, weight=4)
 
 
 def _updates(runs: tuple[talk.Progress, ...]) -> MessageLabel:

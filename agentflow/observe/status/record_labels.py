@@ -12,7 +12,7 @@ from agentflow._util.text import plural
 from agentflow.core.agents.messages import AgentMessage
 from agentflow.core.control.commands import ClientCommand, describe_command
 from agentflow.core.nodes.messages import Progress, Updates
-from agentflow.core.raft.events import Role, VoteIgnored
+from agentflow.core.raft.events import CommitAdvanced, Role, VoteIgnored
 from agentflow.core.raft.messages import Message
 from agentflow.core.raft.messages import RaftMessageType as Raft
 from agentflow.core.record import Record
@@ -39,7 +39,6 @@ _KINDS: Final[dict[str, str]] = {
     "answer": "replies to its user",
     "invoke": "begins a call",
     "return": "finishes a call",
-    "commit": "commits",
     "apply": "applies committed entries",
     "serve": "serves clients",
     "execute": "runs tasks",
@@ -165,6 +164,8 @@ def describe_record(record: Record) -> str:
         return f"{record.destination} has been down, so it misses {_MISSED[record.type]}"
     if record.kind == "drop":
         return f"{article}{name} from {record.source} to {record.destination} is lost: {record.payload}"
+    if isinstance(record.payload, CommitAdvanced):
+        return f"{record.node} learns that entry {record.payload.index} is committed"
     if record.kind == "role":
         return f"{record.node} is {record.payload.role} in term {record.payload.term}"
     if isinstance(record.payload, VoteIgnored):

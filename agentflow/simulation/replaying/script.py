@@ -66,10 +66,10 @@ class Script:
         lines = list(head)
         at = Position(0, 0, 0, 0.0)
         for line in self.lines:
-            lines += _moves(at, line.begin)
+            lines += moves(at, line.begin)
             lines += line.text.splitlines()
             at = line.end
-        return "\n".join([*lines, *_moves(at, here)]) + "\n"
+        return "\n".join([*lines, *moves(at, here)]) + "\n"
 
 
 def _is_past(line: Position, here: Position, now: float) -> bool:
@@ -79,7 +79,7 @@ def _is_past(line: Position, here: Position, now: float) -> bool:
     )
 
 
-def _moves(at: Position, to: Position) -> list[str]:
+def moves(at: Position, to: Position) -> list[str]:
     """Return the lines that advance a run from one position to another."""
     lines = []
     step = at.step

@@ -12,7 +12,7 @@ from agentflow.core.record import Record
 from agentflow.notebook.live.players.player import PlayerScene
 from agentflow.notebook.live.replay import GONE, NO_WINNER, replay
 from agentflow.observe.status.election_log import ElectionLog
-from agentflow.observe.status.narration import course
+from agentflow.observe.status.film_script import course
 from agentflow.observe.status.spacetime import SpaceTime
 
 
@@ -41,7 +41,7 @@ def test_each_phase_has_a_sentence_and_time_to_read_it(sim, since):
     [voter] = set(sim.masters) - {old, new}
     assert told(log_of(sim, since), term=2) == [
         f"{old} was killed",
-        "no heartbeat arrives from a leader, so the election timers run out",
+        f"{new} hears from no leader, so its election timer keeps running",
         f"{new} times out and requests pre-votes",
         f"{voter} would vote for {new}",
         f"{new} campaigns for term 2: the candidate requests votes",

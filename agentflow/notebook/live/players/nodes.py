@@ -12,29 +12,35 @@ import math
 import sys
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 import msgspec
 
 from agentflow.check import Verdict
 from agentflow.cluster.api import backend_of
 from agentflow.core.custom_nodes.callbacks import CallbackMachine
+from agentflow.core.record import Record
 from agentflow.notebook.custom_nodes import custom_nodes_html, custom_nodes_text
 from agentflow.notebook.graph_runs import MAX_NODES
+from agentflow.notebook.live.players.button_line import Point
 from agentflow.notebook.live.players.diagram import MARGIN, rows_of
+from agentflow.notebook.live.players.logs import MAX_ENTRIES, log_changes
 from agentflow.notebook.live.players.player import (
     PlayerScene,
     act,
-    event_before,
+    look_line,
     pending_rows,
     short_instant,
     slider_marks,
     state_of,
+    step_at_end,
 )
 from agentflow.notebook.live.players.topology import MAX_MESSAGES, PlayerGraph, encoded
 from agentflow.notebook.live.scene import Action, ClusterReading, number, short, word
 from agentflow.notebook.live.tail import Tail
+from agentflow.notebook.log_reader import logs_of
 from agentflow.notebook.node_reader import Selector
+from agentflow.notebook.pictures.logs import Log
 from agentflow.notebook.pictures.messages.spacetime import SIDE, strip_svg
 from agentflow.notebook.pictures.plots import chart_of
 from agentflow.notebook.pictures.time_axis import EVENT_PX, Band, Piece
@@ -44,6 +50,13 @@ from agentflow.simulation.simulation import world_of
 
 EVENT_SECS: Final = 0.7
 """How long each event is shown when the past is replayed."""
+
+
+class NodesState(NamedTuple):
+    """The attributes of the nodes, and the logs of those that have one."""
+
+    held: Held
+    logs: list[Log]
 
 
 class NodesScene(PlayerScene):
@@ -68,8 +81,8 @@ class NodesScene(PlayerScene):
         self._first = 1
         self._strip: tuple[Any, ...] = ()
         self._moved_at = 0.0
-        self._held: tuple[tuple[Any, ...], Held] = ((), {})
-        self._seen: Held = {}
+        self._seen = NodesState({}, [])
+        self._earlier: tuple[tuple[Any, ...], NodesState] = ((), self._seen)
 
     def still(self) -> dict[str, Any]:
         """Return the static display, with the colours and marks of this player."""
@@ -112,19 +125,19 @@ class NodesScene(PlayerScene):
         chart = self.full_chart(sim)
         return not any(hop.ended and chart.when(hop.ended) > chart.when(hop.sent) for hop in chart.hops)
 
-    def point(self) -> tuple[str, Any] | None:
-        """Return the cursor's position as Python source and as a value, or None at the end."""
+    def point(self) -> Point | None:
+        """Return the cursor's position, or None at the end."""
         sim, number = self.subject, self.cursor
         chart = self.full_chart(sim)
         if number is None or number >= len(chart.clock):
             return None
-        coming = sim.trace.at(chart.events[number])
+        coming: Record = sim.trace.at(chart.events[number])
         if number:
             at = chart.clock[number - 1]
             later = short_instant(sim, at)
             if at < later < coming.time:
-                return repr(later), later
-        return f"{self.variable_name}.trace.at({coming.seq})", coming
+                return later
+        return coming
 
     def seek_to_end(self) -> None:
         """Move the cursor to the end."""
@@ -190,7 +203,7 @@ class NodesScene(PlayerScene):
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
         """Return the simulation and its trace summary as of the cursor."""
         point = self.point()
-        return (sim, tail) if point is None else self.past(sim, point[1])
+        return (sim, tail) if point is None else self.past(sim, point)
 
     def snapshot_at_cursor(self, sim: Any, reading: ClusterReading, steps: Any) -> dict[str, Any]:
         """Extend the player's snapshot with event numbers and the nodes' state."""
@@ -199,7 +212,15 @@ class NodesScene(PlayerScene):
         shown, _ = self.shown(sim, reading.tail)
         count, ordered = len(chart.clock), self.is_ordered(sim)
         names = [*world_of(shown).nodes][: self.max_nodes]
-        nodes = self._nodes(sim, shown, names, chart, number)
+        after = NodesState(held_by(backend_of(shown), names), logs_of(shown) if data["own_logs"] else [])
+        before = self._before(sim, names, chart, number)
+        self._seen = after
+        nodes = self._nodes(shown, names, before.held, after.held, chart, number)
+        changes = log_changes(before.logs, after.logs)
+        event = self.trace_steps.encode(sim.trace.at(chart.events[number - 1])) if number else None
+        # During playback at the end, the changes may be those of several events.
+        if event and not self._is_running:
+            event["text"] = "; ".join([event["text"], *(short(each.text) for each in changes)])
         stage = self._graph.stage(
             sim, self.verdicts.broken, self.diagram.width, has_logs=bool(data["own_logs"])
         )
@@ -215,9 +236,10 @@ class NodesScene(PlayerScene):
                 [promise, outcome, why, self._event_of(chart, promise)]
                 for promise, outcome, why, _ in data["verdicts"]
             ],
-            "event": event_before(sim.trace.since(0)[: chart.events[number - 1] + 1], math.inf)
-            if number
-            else None,
+            "event": event,
+            "overwritten": {
+                short(each.node): each.overwritten[-MAX_ENTRIES:] for each in changes if each.overwritten
+            },
             "pending": pending_rows(shown, MAX_MESSAGES, in_words=True),
             "nodes": nodes,
             "graph": encoded(stage, frame),
@@ -237,11 +259,9 @@ class NodesScene(PlayerScene):
         return None if seq is None else bisect.bisect_right(chart.events, seq)
 
     def _nodes(
-        self, sim: Any, shown: Any, names: list[str], chart: SpaceTime, number: int
+        self, shown: Any, names: list[str], before: Held, held: Held, chart: SpaceTime, number: int
     ) -> list[dict[str, Any]]:
         """Return each node's attributes, marking those that the last event changed."""
-        held = held_by(backend_of(shown), names)
-        before, self._seen = self._before(sim, names, chart, number), held
         host = backend_of(shown).deployment.host
         decided: dict[str, list[str]] = {}
         for mark in chart.marks:
@@ -265,15 +285,22 @@ class NodesScene(PlayerScene):
             )
         return rows
 
-    def _before(self, sim: Any, names: list[str], chart: SpaceTime, number: int) -> Held:
-        """Return the nodes' attributes before the last event or, during playback, those shown last."""
-        if self.head.playing and self.cursor is None:
+    @property
+    def _is_running(self) -> bool:
+        """Whether playback is advancing the simulation itself."""
+        return self.head.playing and self.cursor is None
+
+    def _before(self, sim: Any, names: list[str], chart: SpaceTime, number: int) -> NodesState:
+        """Return the nodes' state before the last event or, during playback, that shown last."""
+        if self._is_running:
             return self._seen
-        seq = chart.events[number - 1] if number else -1
-        key = (sim.trace, seq)
-        if self._held[0] != key:
-            self._held = (key, held_by(backend_of(sim.as_of(sim.trace.at(seq))), names) if number else {})
-        return self._held[1]
+        if not number:
+            return NodesState({}, [])
+        seq = chart.events[number - 1]
+        if self._earlier[0] != (sim.trace, seq):
+            then = sim.as_of(sim.trace.at(seq))
+            self._earlier = ((sim.trace, seq), NodesState(held_by(backend_of(then), names), logs_of(then)))
+        return self._earlier[1]
 
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Return the action behind a button."""
@@ -312,8 +339,7 @@ def _go(scene: NodesScene, to: int) -> Action:
     scene.go(to)
     point = scene.point()
     there, scene.cursor = scene.cursor, before
-    line = "" if point is None else f"{scene.variable_name}.state_at({point[0]})"
-    return Action(line, lambda: setattr(scene, "cursor", there))
+    return Action(look_line(scene, point), lambda: setattr(scene, "cursor", there))
 
 
 def _seek(scene: NodesScene, given: Mapping[str, Any]) -> Action:
@@ -339,12 +365,21 @@ def _back(scene: NodesScene, _: Mapping[str, Any]) -> Action:
 def _step(scene: NodesScene, _: Mapping[str, Any]) -> Action:
     scene.head.play(False)
     if scene.cursor is None:
-        return act(scene, "step()", scene.subject.step)
+        return step_at_end(scene)
     return _go(scene, scene.cursor + 1)
 
 
-def _pause(scene: NodesScene, _: Mapping[str, Any]) -> Action:
-    return Action("", lambda: scene.head.play(False))
+def _play(scene: NodesScene, _: Mapping[str, Any]) -> Action:
+    """Play on; from the beginning if the run has ended, because nothing is left to happen or in a violation."""
+
+    def play() -> None:
+        with scene.subject.turn:
+            has_ended = world_of(scene.subject).driver.is_idle or bool(scene.verdicts.broken)
+            if scene.cursor is None and has_ended:
+                scene.go(0)
+        scene.head.play(True)
+
+    return Action("", play)
 
 
 def _by(scene: NodesScene, given: Mapping[str, Any]) -> Action:
@@ -367,7 +402,7 @@ ACTIONS: Final[dict[str, Callable[[NodesScene, Mapping[str, Any]], Action]]] = {
     "event": _event,
     "back": _back,
     "step": _step,
-    "pause_play": _pause,
+    "play": _play,
     "by": _by,
     "tell": _tell,
 }

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from agentflow.cluster.api import backend_of
+from agentflow.core.record import Record
 from agentflow.notebook.live.scene import short
 from agentflow.notebook.pictures.time_axis import QUIET_FACTOR
 from agentflow.observe.status.message_labels import message_label
@@ -38,6 +39,8 @@ class PlayHead:
     ----------
     cursor : float or None
         A time in the past; None at the end.
+    before : Record or None
+        The record just after the cursor, if the cursor is between two steps of one instant.
     playing : bool
         Whether playback is running.
     pace : float or None
@@ -48,6 +51,7 @@ class PlayHead:
 
     def __init__(self) -> None:
         self.cursor: float | None = None
+        self.before: Record | None = None
         self.playing = False
         self.pace: float | None = None
         self.halted = ""
@@ -59,6 +63,13 @@ class PlayHead:
         self._moved_at = time.monotonic()
         self._watched = 0.0
         self.playing, self.halted = playing, ""
+
+    def seek(self, to: float | Record | None) -> None:
+        """Move the cursor to a time, to just before a record, or to the end."""
+        if isinstance(to, Record):
+            self.cursor, self.before = to.time, to
+        else:
+            self.cursor, self.before = to, None
 
     def at(self, sim: Any) -> float:
         """Return the time that is shown."""
@@ -130,9 +141,10 @@ class PlayHead:
                 after = min(coming, before + spent * (coming - last) / QUIET_SECS)
         stop = next((at for at in stops if before + 1e-9 < at <= after), None)
         if stop is not None:
-            self.cursor, self.playing = stop, False
+            self.playing = False
+            self.seek(stop)
         else:
-            self.cursor = after if after < sim.now else None
+            self.seek(after if after < sim.now else None)
 
 
 def is_in_flight(sim: Any, *, beats: bool) -> bool:

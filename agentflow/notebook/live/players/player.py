@@ -1,8 +1,7 @@
 """The simulation player: play, step, go back in time, and deliver, hold or drop each message.
 
-Viewing the past changes nothing. A button that changes the simulation is equivalent to one line of Python,
-which the player displays; in the past, it first rewinds the simulation. The player advances time only while
-no cell does.
+Viewing the past changes nothing. A button that changes the simulation adds to the line of Python that the player
+displays; in the past, it first rewinds the simulation. The player advances time only while no cell does.
 """
 
 from __future__ import annotations
@@ -20,17 +19,26 @@ from agentflow.core.record import NO_NEIGHBOUR, Record
 from agentflow.errors import AgentflowError, InvalidConfig, Refused
 from agentflow.ids import CLIENT
 from agentflow.notebook.live.cluster import CUTS, ClusterScene, master_row, verdict_rows
+from agentflow.notebook.live.players.button_line import (
+    ButtonLine,
+    Call,
+    Point,
+    expression_of,
+    source_of_point,
+)
 from agentflow.notebook.live.players.diagram import WIDTHS, Diagram, typical_latency
-from agentflow.notebook.live.players.logs import encode_logs
+from agentflow.notebook.live.players.logs import MAX_ENTRIES, encode_logs
 from agentflow.notebook.live.players.play_head import PlayHead
+from agentflow.notebook.live.players.steps import TraceSteps
 from agentflow.notebook.live.scene import Action, ClusterReading, number, short
 from agentflow.notebook.live.tail import CATEGORIES, Tail
 from agentflow.notebook.pictures.marks import TONES
 from agentflow.observe.status import MasterStatus
+from agentflow.observe.status.captions import HEALED
 from agentflow.observe.status.message_labels import brief, message_label, name_of
 from agentflow.observe.status.milestones import WORDS, sentence
 from agentflow.observe.status.narration import partition_events
-from agentflow.observe.status.record_labels import describe_record, fields_of
+from agentflow.observe.status.record_labels import fields_of
 from agentflow.observe.status.spacetime import Cut, Incident, SpaceTime
 from agentflow.simulation.simulation import recorder_of, world_of
 from agentflow.simulation.story import Step, current_steps
@@ -49,7 +57,6 @@ class PlayerScene(ClusterScene):
 
     module: ClassVar[str] = "player.js"
     label: ClassVar[str] = "simulation"
-    variable: ClassVar[str] = "sim"
     share: ClassVar[float] = 0.35
     max_nodes: ClassVar[int] = 24
     """The most nodes that are shown of a simulation without masters."""
@@ -59,11 +66,20 @@ class PlayerScene(ClusterScene):
         self.head = PlayHead()
         self.diagram = Diagram()
         self.verdicts = VerdictCache()
+        self.trace_steps = TraceSteps()
+        self.line = ButtonLine()
+        self.stepped: tuple[object, range] = (None, range(0))
+        """The trace and the numbers of the records that the latest step at the end has added to it."""
         self.hides_future = False
         self._then: tuple[tuple[Any, int], Any, Tail] | None = None
         self._last: dict[str, Any] = {}
         if subject.story:
-            self.head.cursor = subject.story[0].time
+            self.head.seek(subject.story[0].time)
+
+    @property
+    def variable_name(self) -> str:
+        """The expression for the simulation in lines of Python."""
+        return expression_of(self.subject)
 
     def fixed(self, reading: ClusterReading) -> dict[str, Any] | None:
         """Return the diagram, if it has changed."""
@@ -110,18 +126,21 @@ class PlayerScene(ClusterScene):
         """Advance playback, if it is running."""
         happened, stops = self.diagram.event_index, [step.time for step in self.steps(sim)]
         happened.look(sim.trace)
-        self.head.advance(sim, happened.instants, typical_latency(sim), stops, beats=happened.beats)
+        with self.line.moving(sim):
+            self.head.advance(sim, happened.instants, typical_latency(sim), stops, beats=happened.beats)
 
     # --- the cursor --------------------------------------------------------------------------------
 
-    def point(self) -> tuple[str, Any] | None:
-        """Return the cursor's position as Python source and as a value, or None at the end."""
-        cursor = self.head.cursor
-        return None if cursor is None else (repr(cursor), cursor)
+    def point(self) -> Point | None:
+        """Return the cursor's position, or None at the end."""
+        before = self.head.before
+        # A cell may have rewound the simulation since.
+        is_valid = before is not None and self.subject.trace.at(before.seq) is before
+        return before if is_valid else self.head.cursor
 
     def seek_to_end(self) -> None:
         """Move the cursor to the end."""
-        self.head.cursor = None
+        self.head.seek(None)
 
     def instant(self, sim: Any) -> float:
         """Return the time at the cursor."""
@@ -129,8 +148,9 @@ class PlayerScene(ClusterScene):
 
     def shown(self, sim: Any, tail: Tail) -> tuple[Any, Tail]:
         """Return the simulation and its trace summary as of the cursor."""
-        at = self.head.at(sim)
-        return self.past(sim, at) if at < sim.now else (sim, tail)
+        point = self.point()
+        is_past = isinstance(point, Record) or (point is not None and point < sim.now)
+        return self.past(sim, point) if is_past else (sim, tail)
 
     def steps(self, sim: Any) -> list[Step]:
         """Return the steps of the scenario's story that still match the trace."""
@@ -145,8 +165,13 @@ class PlayerScene(ClusterScene):
         data = super().snapshot(ClusterReading(shown, tail))
         if steps and at < sim.now:
             data["alerts"] = []  # a scenario's faults are intended, and its narration explains them
+        records = self.step_records(sim, shown)
+        overwritten = {
+            each.node: each.overwritten for each in self.trace_steps.captions(records) if each.overwritten
+        }
         return data | {
             **encode_logs(shown, data["masters"]),
+            "overwritten": {short(node): entries[-MAX_ENTRIES:] for node, entries in overwritten.items()},
             "title": "simulation",
             "hides_future": self.hides_future,
             "alerts": [self.head.halted] * bool(self.head.halted) + data["alerts"],
@@ -165,7 +190,7 @@ class PlayerScene(ClusterScene):
             "under_way": len(backend_of(shown).deployment.host.driver.pending()),
             "flights": [],
             "verdicts": self.verdicts.verdicts,
-            "event": event_before(shown.trace.since(0), at),
+            "event": self.trace_steps.event(records),
             "note": explain_ignored(tail.ignored_vote) if tail.ignored_vote else "",
             "story": step_at(steps, at),
             "peers": peers_of(shown, data["leader"]),
@@ -176,6 +201,14 @@ class PlayerScene(ClusterScene):
             **({"own": [], "more_own": 0} if shown.masters else self._own(shown, tail, at)),
         }
 
+    def step_records(self, sim: Any, shown: Any) -> Sequence[Record]:
+        """Return the records of the step that has led to the state shown."""
+        self.trace_steps.look(sim.trace)
+        trace, added = self.stepped
+        # At the end, a step may be only the disk write that completes the previous one.
+        is_just_added = shown is sim and trace is sim.trace and added and added.stop == shown.trace.next
+        return self.trace_steps.records(shown.trace.next, added.start if is_just_added else 0)
+
     def marks(self, sim: Any) -> list[list[Any]]:
         """Return the slider's marks as [position, tone, label, target of a click]."""
         happened = self.diagram.event_index
@@ -185,7 +218,7 @@ class PlayerScene(ClusterScene):
             for each in self.verdicts.broken
         ]
         return [
-            [round(happened.share_at(at, sim.now), 4), tone, f"{text} at {at:.6g} s", at]
+            [round(happened.share_at(at, sim.now), 4), tone, f"{text} at {at:.6g} s", after_actions(sim, at)]
             for at, tone, text in slider_marks([*happened.faults.marks, *violations], happened.faults.cuts)
         ]
 
@@ -228,6 +261,8 @@ class PlayerScene(ClusterScene):
         if name in ("speed", "add_worker"):  # only a live cluster supports these
             raise InvalidConfig(f"the player has no action {name!r}", field="do")
         action = super().action(name, given)
+        if not action.changes:
+            return action
         return act(self, action.line.removeprefix(f"{self.variable_name}."), action.call)
 
 
@@ -267,22 +302,6 @@ def pending_rows(shown: Any, most: int = PENDING, *, in_words: bool = False) -> 
         ]
         for arrives, sent in backend_of(shown).deployment.host.driver.pending()[:most]
     ]
-
-
-def event_before(records: Sequence[Record], at: float) -> dict[str, Any] | None:
-    """Encode the last event at or before a time."""
-    place = bisect.bisect_right(records, at + 1e-9, key=lambda record: record.time)
-    if not place:
-        return None
-    record = records[place - 1]
-    cause = record.cause - records[0].seq
-    return {
-        "seq": record.seq,
-        "time": round(record.time, 6),
-        "text": short(describe_record(record)),
-        "fields": fields_of(record),
-        "cause": short(describe_record(records[cause])) if cause >= 0 else "",
-    }
 
 
 def explain_ignored(vote: Record) -> str:
@@ -393,8 +412,9 @@ def slider_marks(incidents: Iterable[Incident], cuts: Iterable[Cut]) -> list[Sli
     [SliderMark(at=2.0, tone='bad', text='a was killed; b was paused')]
     """
     story = SpaceTime("", 0.0, 0.0, cuts=tuple(cuts))
-    begins = {cut.start for cut in story.cuts}
-    single = [SliderMark(at, "bad" if at in begins else "good", text) for at, text in partition_events(story)]
+    single = [
+        SliderMark(at, "good" if text == HEALED else "bad", text) for at, text in partition_events(story)
+    ]
     for each in incidents:
         if each.kind == "violation":
             single.append(SliderMark(each.time, "violation", each.text))
@@ -422,26 +442,52 @@ FARTHEST_SECS: Final = 600.0
 SNAP_SECS: Final = 1e-5
 """How far a time may be rounded up to shorten its line of Python."""
 
+TICK_SECS: Final = 1e-9
+"""The time after an instant at which the manual actions of that instant have happened."""
+
 WRITER: Final = "client"
 KEY: Final = "x"
 
 Make: TypeAlias = "Callable[[PlayerScene, Mapping[str, Any]], Action]"
 
 
-def act(scene: PlayerScene, line: str, call: Callable[[], Any]) -> Action:
+def act(scene: PlayerScene, text: str, call: Callable[[], Any]) -> Action:
     """Return an action that runs at the cursor, first rewinding the simulation if the cursor is in the past."""
+    return _change(scene, Call(text, scene.point()), call)
+
+
+def _change(scene: PlayerScene, written: Call, call: Callable[[], Any]) -> Action:
     sim, variable = scene.subject, scene.variable_name
-    point = scene.point()
 
-    def do() -> Any:
+    def do() -> dict[str, Any]:
         with sim.turn:
-            if point is not None:
-                sim.rewind(to=point[1])
+            with scene.line.calling(sim, written):
                 scene.seek_to_end()
-            result = call()
-        return result if isinstance(result, Mapping) else None
+                result = call()
+            # Playback may have gone on since the action was made.
+            return {**(result if isinstance(result, Mapping) else {}), "line": scene.line.text(sim, variable)}
 
-    return Action(f"{variable}.{line}" if point is None else f"{variable}.rewind(to={point[0]}).{line}", do)
+    return Action(scene.line.text(sim, variable, written), do)
+
+
+def look_line(scene: PlayerScene, point: Point | None) -> str:
+    """Return the line of an action that shows a point in the past, or the end."""
+    variable = scene.variable_name
+    looks = [] if point is None else [Call(f"state_at({source_of_point(point, variable)})")]
+    return scene.line.text(scene.subject, variable, *looks)
+
+
+def step_at_end(scene: PlayerScene) -> Action:
+    """Return the action that lets the simulation process one event."""
+    sim = scene.subject
+
+    def step() -> None:
+        with sim.turn, scene.line.moving(sim):
+            start = sim.trace.next
+            sim.step()
+            scene.stepped = (sim.trace, range(start, sim.trace.next))
+
+    return Action(scene.line.text(sim, scene.variable_name, steps=1), step)
 
 
 # --- time -------------------------------------------------------------------------------------------------
@@ -452,14 +498,13 @@ def _play(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
 
 
 def _pause(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
-    sim, cursor = scene.subject, scene.head.cursor
-    line = f"run_to({round(sim.now, 4)!r})" if cursor is None else f"state_at({cursor!r})"
-
-    def pause() -> None:
+    def pause() -> dict[str, str]:
         scene.head.play(False)
-        scene.diagram.window.refit()
+        with scene.subject.turn:  # playback may be in its last move
+            scene.diagram.window.refit()
+            return {"line": look_line(scene, scene.point())}
 
-    return Action(f"{scene.variable_name}.{line}", pause)
+    return Action(look_line(scene, scene.point()), pause)
 
 
 def _pace(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
@@ -478,20 +523,21 @@ def _scrub(scene: PlayerScene, given: Mapping[str, Any]) -> Action:
     return _go(scene, scene.diagram.event_index.at_share(share, scene.subject.now))
 
 
-def _go(scene: PlayerScene, to: float) -> Action:
-    sim, head, variable = scene.subject, scene.head, scene.variable_name
+def _go(scene: PlayerScene, to: Point) -> Action:
+    sim = scene.subject
+    if isinstance(to, Record):
+        return Action(look_line(scene, to), lambda: scene.head.seek(to))
     if to <= sim.now:
-        to = short_instant(sim, to)
-        at = None if to == sim.now else to
-        return Action(f"{variable}.state_at({to!r})", lambda: setattr(head, "cursor", at))
-    to = min(to, sim.now + FARTHEST_SECS)
+        at = short_instant(sim, to)
+        return Action(look_line(scene, at), lambda: scene.head.seek(None if at == sim.now else at))
+    end = min(to, sim.now + FARTHEST_SECS)
+    return _change(scene, Call(f"run_to({end!r})"), lambda: sim.run_to(max(end, sim.now)))
 
-    def run() -> None:
-        with sim.turn:
-            head.cursor = None
-            sim.run_to(max(to, sim.now))
 
-    return Action(f"{variable}.run_to({to!r})", run)
+def after_actions(sim: Any, at: float) -> float:
+    """Return the time that shows an instant together with its manual actions, which `at` itself precedes."""
+    has_actions = any(act.now == at for act in recorder_of(sim).journal.acts)
+    return float(min(at + TICK_SECS, sim.now)) if has_actions else at
 
 
 def short_instant(sim: Any, at: float) -> float:
@@ -520,23 +566,41 @@ def _place(records: Sequence[Record], at: float) -> int:
 
 def _back(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
     scene.head.play(False)
-    sim = scene.subject
-    records = sim.trace.since(0)
-    at = scene.head.at(sim)
-    place = _place(records, at)
-    if place and at - records[place - 1].time <= SNAP_SECS:
-        place = bisect.bisect_left(records, records[place - 1].time, key=lambda record: record.time)
-    return _go(scene, float(records[place - 1].time) if place else 0.0)
+    index = _current_step(scene)
+    firsts = scene.trace_steps.firsts
+    # From the quiet time after a step, go back to that step.
+    is_at_step = index >= 0 and scene.head.at(scene.subject) - firsts[index].time <= 2 * SNAP_SECS
+    return _go(scene, _end_of_step(scene, max(0, index - 1 if is_at_step else index)))
 
 
 def _step(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
     scene.head.play(False)
-    sim, cursor = scene.subject, scene.head.cursor
-    if cursor is None:
-        return act(scene, "step()", sim.step)
-    records = sim.trace.since(0)
-    place = _place(records, cursor)
-    return _go(scene, float(records[place].time if place < len(records) else sim.now))
+    if scene.head.cursor is None:
+        return step_at_end(scene)
+    index, point = _current_step(scene) + 1, scene.point()
+    # The state shown may precede the cursor, since a request is undone together with its effects.
+    if isinstance(point, Record):
+        index = max(index, scene.trace_steps.index(point.seq))
+    return _go(scene, _end_of_step(scene, index))
+
+
+def _current_step(scene: PlayerScene) -> int:
+    """Return the index of the step that has led to the state shown."""
+    sim = scene.subject
+    with sim.turn:
+        scene.trace_steps.look(sim.trace)
+        shown, _ = scene.shown(sim, Tail())
+        return scene.trace_steps.index(shown.trace.next - 1)
+
+
+def _end_of_step(scene: PlayerScene, index: int) -> Point:
+    """Return the point just after a step, or the end if there is no such step."""
+    sim, firsts = scene.subject, scene.trace_steps.firsts
+    if index >= len(firsts):
+        return float(sim.now)
+    time = after_actions(sim, firsts[index].time)
+    is_followed_at_once = index + 1 < len(firsts) and firsts[index + 1].time <= time
+    return firsts[index + 1] if is_followed_at_once else time
 
 
 def _next(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
@@ -566,7 +630,7 @@ def _until_leader(scene: PlayerScene, _: Mapping[str, Any]) -> Action:
         sim.run_until(lambda s: s.leader, ELECTION_SECS)
         scene.diagram.window.refit()
 
-    return act(scene, "run_until(lambda s: s.leader)", run)
+    return act(scene, f"run_until(lambda s: s.leader, limit={ELECTION_SECS:g})", run)
 
 
 # --- the diagram ------------------------------------------------------------------------------------------

@@ -5,6 +5,7 @@ import json
 import pytest
 
 import agentflow as af
+from agentflow.labs import algorithms
 from agentflow.notebook.live.kinds import scene_of
 from agentflow.notebook.live.players.nodes import NodesScene
 from agentflow.notebook.live.players.player import PlayerScene
@@ -166,6 +167,57 @@ def test_playing_the_past_ends_at_the_end_and_leaves_the_simulation_alone(sim, p
     assert not data["playing"]
     assert not data["past"]
     assert sim.now == then
+
+
+def test_play_at_the_end_of_a_run_in_which_nothing_is_left_to_happen_starts_from_the_beginning():
+    sim = af.Simulation(nodes={"a": Lamp}, seed=1)
+    for colour in ("green", "blue"):
+        sim.tell("a", colour)
+    player = Player(sim)
+    player.do("play")
+    data = player.look()
+    assert (data["past"], data["playing"], sim.now) == (True, True, 0)
+
+
+def test_play_at_the_end_of_a_counterexample_starts_from_the_beginning_although_timers_are_set():
+    sim = af.Simulation(nodes=dict.fromkeys("ab", Counter), seed=1)
+    sim.tell("a", "no number")
+    player = Player(sim.run_for(1))
+    assert "violated" in [outcome for _, outcome, _, _ in player.look()["verdicts"]]
+    player.do("play")
+    assert (player.look()["past"], sim.now) == (True, 1)
+
+
+LOGS = {"L": "1114455666", "a": "111445566", "f": "11122233333"}
+
+
+class Given(algorithms.raft.node):
+    """Three of the logs of the paper's figure 7."""
+
+    def on_start(self, ctx):
+        super().on_start(ctx)
+        self.stable.update(term=7, log=[(int(term), "x") for term in LOGS[ctx.id]])
+
+
+def test_the_steps_of_the_textbook_raft_tell_its_election_and_mark_the_overwritten_entries():
+    sim = af.Simulation(nodes=dict.fromkeys(LOGS, Given), seed=1).run_for(0)
+    sim.timeout("L")
+    player, outcomes, marked = Player(sim.run_for(0.3)), [], []
+    for event in range(1, player.look()["events"] + 1):
+        player.do("event", value=event)
+        data = player.look()
+        outcomes += data["event"]["text"].split("; ")[1:]
+        marked += data["overwritten"].items()
+    assert sorted(outcomes) == [
+        "L is candidate in term 8",
+        "L is leader in term 8",
+        "a is follower in term 8, votes for L",
+        "f is follower in term 8, votes for L",
+        "f overwrites its entries 4 to 11",
+    ]
+    assert marked == [("f", list(enumerate(map(int, LOGS["f"]), 1))[3:])]
+    player.do("kill", node="f")
+    assert player.look()["own_logs"][2]["disk"] == "on its disk: term 8, voted for L"
 
 
 def test_a_run_whose_time_moves_is_drawn_by_time_unless_asked_otherwise():

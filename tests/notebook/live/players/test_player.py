@@ -278,7 +278,7 @@ def test_the_player_passes_over_quiet_time_in_the_past(sim, player):
 def test_a_write_is_one_line_of_python_and_is_seen_to_travel():
     player = until_a_leader(3)
     line, _ = player.do("write")
-    assert line == "sim.request('client', 'set', 'x', 1)"
+    assert line.endswith("; sim.request('client', 'set', 'x', 1)")
     data = player.look()
     assert data["clients"] == ["client"]
     assert ["client", "request"] in [[row[1], row[3]] for row in data["pending"]]
@@ -476,7 +476,7 @@ def test_a_timed_out_follower_wins_or_the_player_names_the_setting_that_lets_it(
     sim.timeout("master-3")
     player = Player(sim.run_for(0.1))
     assert sim.leader == (None if check_quorum else "master-3")
-    assert ("ignores master-3's request" in player.look()["event"]["text"]) is check_quorum
+    assert ("ignored master-3" in player.look()["event"]["text"]) is check_quorum
     player.do("until_leader")
     assert ("RaftConfig(check_quorum=False)" in player.look()["note"]) is check_quorum
     player.do("kill", node=sim.leader)

@@ -5,7 +5,7 @@ import pytest
 import agentflow as af
 from agentflow.cluster.api import backend_of
 from agentflow.observe.status import published
-from agentflow.observe.status.narration import course
+from agentflow.observe.status.film_script import course
 from agentflow.observe.status.spacetime import spacetime
 
 
@@ -34,13 +34,13 @@ def follow(sim, **options):
 
 
 def test_logs_end_as_the_masters_have_them(sim):
-    held = {(h.master, h.index, h.term, h.committed) for h in follow(sim).held if h.end > sim.now}
+    held = {(h.master, h.index, h.term, h.committed) for h in follow(sim).held if h.end.time > sim.now}
     frame = sim.frames.log()
     assert held == set(zip(frame.node, frame["index"], frame.term, frame.committed, strict=True))
 
 
 def test_roles_end_as_the_masters_have_them(sim):
-    last = {phase.master.id: phase.master for phase in follow(sim).phases if phase.end > sim.now}
+    last = {phase.master.id: phase.master for phase in follow(sim).phases if phase.end.time > sim.now}
     assert {name: (each.role, each.term) for name, each in last.items()} == {
         master.id: (master.role, master.term) for master in published(backend_of(sim)).masters
     }
@@ -50,11 +50,11 @@ def test_a_stretch_begins_with_what_was_before(sim):
     late = follow(sim, start=sim.now - 0.5)
     assert {phase.master.id for phase in late.phases} == set(sim.masters)
     assert late.held
-    assert all(time >= sim.now - 0.5 for time, _ in late.lines)
+    assert all(each.time >= sim.now - 0.5 for each in late.lines)
 
 
 def test_what_happened_is_told_in_order(sim):
-    told = [words for _, words in follow(sim).lines]
+    told = [each.text.split(";")[0] for each in follow(sim).lines]
     expected = [
         "master-1 is the leader in term 1, with 2 of 3 votes",
         "master-1 is cut off",
