@@ -30,7 +30,7 @@ LINE: Final = 2.0
 TICKS_PX: Final = 16.0
 HEADS_PX: Final = 14.0
 SMALL: Final = 10.0
-BESIDE_PX: Final = 120.0
+BESIDE_PX: Final = 130.0
 """The longest value that is written beside its bar when it does not fit inside."""
 
 TURN: Final = 5.0
