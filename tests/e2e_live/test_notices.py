@@ -64,7 +64,7 @@ def test_alerts_that_arrive_while_the_pointer_is_below_cover_nothing_and_unfold_
     book.at("af-kill").click()
     expect(line).to_contain_text("kill(")
     book.page.keyboard.press(".")
-    expect(line).to_have_text("story.step()")
+    expect(line).to_contain_text("; story.step()")
     expect(alerts).to_have_count(4)
     assert slot.evaluate(OVERFLOW_PX) <= 1
     event = player.locator(".af-event").bounding_box()

@@ -39,12 +39,12 @@ def test_a_story_is_told_and_an_election_fills_the_picture(sheet, pictures):
     player.get_by_test_id("af-end").click()
     expect(player.get_by_test_id("af-end")).to_have_count(0)
     book.page.keyboard.press("w")
-    expect(line).to_have_text("sim.request('client', 'set', 'x', 1)")
+    expect(line).to_contain_text("; sim.request('client', 'set', 'x', 1)")
     book.page.keyboard.press("s")
-    expect(line).to_have_text("sim.kill('master-1')")
+    expect(line).to_contain_text("; sim.kill('master-1')")
     expect(player.get_by_test_id("af-kill")).to_have_text("restart master-1")
     book.page.keyboard.press("s")
-    expect(line).to_have_text("sim.restart('master-1')")
+    expect(line).to_contain_text("; sim.restart('master-1')")
     assert cells.count() == count
     said = line.inner_text()
     book.command("notebook:enter-command-mode")
@@ -104,6 +104,7 @@ def test_two_leaders_are_both_filled_and_the_saved_picture_is_that_of_its_cell(s
     assert book.save().cells[0].outputs[0].data["text/html"] == before
     view.get_by_test_id("af-tick").first.click()
     expect(view.get_by_test_id("af-now")).to_have_text("4.000 s")
+    expect(view.locator(".af-cutlink")).to_have_count(6)
 
 
 CLIPPED = """root => [...root.querySelectorAll('*')]
@@ -246,6 +247,22 @@ def test_the_seven_logs_of_figure_7_are_whole_and_fit_a_projector(sheet):
     expect(view.locator(".af-cells")).to_have_text(whole)
     assert_fits(view)
     expect(view).not_to_contain_text("line: snapshot")
+
+
+def test_overwritten_entries_are_marked_and_a_crashed_node_shows_its_disk(sheet):
+    repair = "sim.timeout('L')\nsim.run_until(lambda s: len(s.node('f').stable['log']) == 10)\nsim"
+    book = sheet(FIGURE_7 + repair)
+    assert book.run()
+    view = book.at("af-player")
+    expect(book.at("af-event")).to_contain_text("f overwrites its entries 4 to 11")
+    expect(view.locator(".af-overwritten")).to_have_text(list("44556663"))
+    for node in "af":
+        view.locator(f"[data-node={node}]").click()
+    book.at("af-kill").click()
+    expect(view.locator(".af-numbers", has_text="on its disk")).to_have_text(
+        2 * ["on its disk: term 8voted for L"]
+    )
+    expect(book.at("af-line")).to_have_text("sim.kill('a'); sim.kill('f')")
 
 
 def test_the_legend_explains_the_line_of_a_snapshot(sheet):

@@ -168,6 +168,13 @@ def test_a_paused_master_is_said_to_vote_only_once_it_has_resumed():
     assert set(re.findall(r">([\d.]+) s</text><text[^>]*>master-5 resumed", sim.film().svg())) == {"8.001"}
 
 
+def test_a_leader_that_was_paused_is_said_to_step_down():
+    sim = af.Simulation(masters=3, seed=7).run_for(4)
+    sim.pause(old := sim.leader)
+    sim.run_for(6).resume(old)
+    assert any(text.startswith(f"{old} steps down") for text in told(sim.run_for(1)))
+
+
 def test_a_master_that_does_not_know_the_outcome_replies_and_does_not_ask():
     sim = af.Simulation(masters=5, seed=12)
     sim.run_until(lambda s: s.leader)
