@@ -206,7 +206,7 @@ ipywidgets.HBox([sim.watch(), cluster.watch()])""",
     )
     assert len(heights) == 3, "kill leader, heal, check"
     assert len(set(heights)) == 1, "what belongs together is on one line"
-    expect(player).to_contain_text("applies committed entries")
+    expect(player).to_contain_text("entry 2 is committed")
     book.page.screenshot(path=pictures / f"row-{'dark' if dark else 'light'}.png")
 
 
