@@ -82,8 +82,8 @@ function draw(state) {
   drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
       h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
-      // Not at the right end, where the second click of a double click would hit "cancel".
       data.failed ? retryButton(state, "retry failed tasks") : null,
+      data.counts[6] ? retryButton(state, `run ${many(data.counts[6], "cancelled task")}`, {}, "retry cancelled") : null,
       checkButton(state),
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
       trouble && !state.stale ? h("span", { key: "lead", class: "af-bad" }, `✕ ${trouble}`) : null,

@@ -14,7 +14,6 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow._util.text import shorten
 from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
@@ -24,6 +23,7 @@ from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
 from agentflow.notebook.live.runs import task_card
 from agentflow.notebook.live.runs.check_button import CheckButton
+from agentflow.notebook.live.runs.retries import Retry, retry_of_state, retry_of_task
 from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.runs.task_graph import RunGraph
 from agentflow.notebook.live.runs.task_table import task_table
@@ -68,9 +68,6 @@ RELAYOUT_SECS: Final = 2.0
 
 PROGRESS_SECS: Final = 0.25
 """The minimum interval between readings of the progress that running tasks report."""
-
-LINE_CHARS: Final = 300
-"""The maximum length of the line of Python that the view shows."""
 
 
 class RunReading(msgspec.Struct):
@@ -410,21 +407,17 @@ class RunScene(Scene):
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Explain a task, read its output, list the tasks, or cancel, retry or check the run."""
         run = self.subject
-        variable = self.variable_name
+        progress, variable = progress_of(run), self.variable_name
         if name == "cancel":
             return Action(f"{variable}.cancel()", run.cancel)
+        if name == "retry" and "task" in given:
+            return self._retrying(run, retry_of_task(progress, variable, _position(run, given)))
         if name == "retry":
-            tasks = _with_skipped(run, _position(run, given)) if "task" in given else None
-            line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
-            return Action(
-                shorten(line, LINE_CHARS, keep_end=True),
-                lambda: self._context.copy().run(run.retry, tasks=tasks),
-            )
+            return self._retrying(run, retry_of_state(progress, variable, StateCode.FAILED))
+        if name == "retry cancelled":
+            return self._retrying(run, retry_of_state(progress, variable, StateCode.CANCELLED))
         if name == "recompute":
-            return Action(
-                recomputing_line(progress_of(run), variable),
-                lambda: self._context.copy().run(run.retry, tasks=stale_ids(progress_of(run))),
-            )
+            return self._retrying(run, Retry(stale_ids(progress), recomputing_line(progress, variable)))
         if name in CheckButton.ACTIONS and self.is_in_notebook:
             return self._check.action(name, run, variable)
         if name == "related":
@@ -442,7 +435,7 @@ class RunScene(Scene):
             line = f"{variable}.result({run.tasks[task]!r})"
             return Action(
                 line,
-                lambda: self._values.read(progress_of(run), task, is_allowed=self.shows_values),
+                lambda: self._values.read(progress, task, is_allowed=self.shows_values),
                 changes=False,
             )
         if name != "explain":
@@ -453,6 +446,9 @@ class RunScene(Scene):
             lambda: task_card.explanation(run, at, needs[at] if at < len(needs) else ()),
             changes=False,
         )
+
+    def _retrying(self, run: Any, retry: Retry) -> Action:
+        return Action(retry.line, lambda: self._context.copy().run(run.retry, tasks=retry.tasks))
 
     def _task_table(self, run: Any, given: Mapping[str, Any]) -> dict[str, Any]:
         seen, progress = self._seen, progress_of(run)
@@ -481,13 +477,6 @@ def _position(run: Any, given: Mapping[str, Any]) -> int:
 def _without_calls(causes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Remove the arguments from the examples of failures."""
     return [{**each, "examples": [[task, "", text] for task, _, text in each["examples"]]} for each in causes]
-
-
-def _with_skipped(run: Any, at: int) -> list[str]:
-    """Return the ids of a failed task and of the tasks that were skipped because of it."""
-    progress = progress_of(run)
-    skipped = sorted(task for task, root in list(progress.roots.items()) if root == at)
-    return [progress.ids[task] for task in (at, *skipped)]
 
 
 def _milestone_label(each: Milestone, end: float) -> str:
