@@ -15,7 +15,7 @@ export function checkButton(state) {
   const offer = state.data.check;
   if (!offer || state.stale || currentCheck(state)?.running) return null;
   const title = "Call the function again in the kernel, one call at a time and with its side effects, and compare the results with the run's. A call that differs is made up to three more times.";
-  return button(`check: repeat ${many(offer.calls, "call")}`, { key: "check", "data-testid": "af-check", onClick: () => state.do("check") }, title);
+  return button(`check: repeat ${many(offer.calls, "call")}`, { key: "check", "data-testid": "af-check", acts: true, onClick: () => state.do("check") }, title);
 }
 
 export function onCheck(state, reply) {
@@ -36,7 +36,7 @@ export function checkPart(state) {
   const check = currentCheck(state);
   if (!check) return null;
   const progress = `${check.stopping ? "stopping after this call" : "checking"}: ${count(check.done)} of ${many(check.total, "call")} repeated`;
-  const running = [h("span", { key: "progress" }, progress), check.stopping ? null : button("stop", { key: "stop", onClick: () => state.ask("stop check") })];
+  const running = [h("span", { key: "progress" }, progress), check.stopping ? null : button("stop", { key: "stop", acts: true, onClick: () => state.ask("stop check") })];
   const ended = [
     check.html ? h("div", { key: "verdict", class: "af-check-verdict", own: true, ref: (node) => showVerdict(node, check.html) }) : h("span", { key: "ended", class: "af-check-verdict" }, check.message),
     button("✕", { key: "x", class: "af-mini", "aria-label": "close", onClick: () => { state.ui.check = null; state.paint(); } }),

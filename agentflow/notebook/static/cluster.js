@@ -32,8 +32,8 @@ function quickActions(state, act) {
   const isWhole = !data.cuts.length && !data.masters.some((each) => ["down", "paused"].includes(each.state));
   const killHint = `“kill leader” ${killOutcome(data)}`;
   return [
-    button("kill leader", { key: "kill", disabled: !data.leader, onClick: () => act("kill", { node: data.leader }) }, killHint),
-    button("heal", { key: "heal", disabled: isWhole, onClick: () => act(data.cuts.length ? "heal" : "revive") }, data.cuts.length ? "Remove all partitions." : "Bring back the crashed and paused masters."),
+    button("kill leader", { key: "kill", acts: true, disabled: !data.leader, onClick: () => act("kill", { node: data.leader }) }, killHint),
+    button("heal", { key: "heal", acts: true, disabled: isWhole, onClick: () => act(data.cuts.length ? "heal" : "revive") }, data.cuts.length ? "Remove all partitions." : "Bring back the crashed and paused masters."),
     button("check", { key: "check", disabled: ui.checking, onClick: () => { ui.checking = true; act("check"); } }, "Check the history so far against the cluster's guarantees."),
     notices(state, data.leader && !data.alerts.length ? killHint : ""),
   ];

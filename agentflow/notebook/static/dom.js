@@ -161,9 +161,33 @@ export function caption(title, sub, titleProps) {
   return h("div", { class: "af-cap" }, h("b", titleProps, title), sub ? h("span", null, sub) : null);
 }
 
-/** Draw a button. `hints.js` shows its `hint`. */
-export function button(label, props, hint) {
-  return h("button", { type: "button", class: "af-button", "aria-description": hint || null, ...props }, label);
+/** Draw a button. `hints.js` shows its `hint`. With `acts`, it changes the cluster, and ignores a second click. */
+export function button(label, { acts, ...props }, hint) {
+  const guard = acts ? { onClick: (event) => actOnce(event, props.onClick), ref: showPause } : {};
+  return h("button", { type: "button", class: "af-button", "aria-description": hint || null, ...props, ...guard }, label);
+}
+
+/** How long all buttons that act ignore clicks after a click on one of them. A slow double click takes 500 ms. */
+const CLICK_PAUSE_MS = 600;
+
+/**
+ * Handle a click unless it closely follows another. By then the first has had its effect, so the button under the
+ * pointer may belong to the next run, name the next leader, or undo the first.
+ */
+function actOnce(event, act) {
+  // The time of the input, since a busy page handles it late. The document has it because each widget has its own module.
+  const isSecond = event.timeStamp < document.afPausedUntil;
+  document.afPausedUntil = event.timeStamp + CLICK_PAUSE_MS;
+  showPause(event.currentTarget);
+  if (!isSecond) act(event);
+}
+
+/** Mark a button as disabled until the pause ends. With `disabled` it would lose the focus. */
+function showPause(node) {
+  const left = document.afPausedUntil - performance.now();
+  node.ariaDisabled = left > 0 ? "true" : null;
+  clearTimeout(node.afPauseTimer);
+  if (left > 0) node.afPauseTimer = setTimeout(() => showPause(node), left);
 }
 
 /** Return a key handler that calls `act` on the keys that press a button. */

@@ -11,7 +11,7 @@ export function locksSection(state, data) {
     patch(node, shapesOf(data.svg));
   };
   const buttons = (state.ui.act ? data.buttons : []).map(([action, node]) =>
-    button(`${action} holder ${fit(node, 22)}`, { key: node, class: "af-mini", onClick: () => state.do(action, { node }) }, `Inject or undo a fault of ${node}, and watch its lease.`));
+    button(`${action} holder ${fit(node, 22)}`, { key: node, acts: true, class: "af-mini", onClick: () => state.do(action, { node }) }, `Inject or undo a fault of ${node}, and watch its lease.`));
   return h("div", { key: "locks", class: "af-section", "data-testid": "af-locks" },
     h("div", { class: "af-row" }, caption("locks", data.text), h("span", { class: "af-push" }), buttons),
     h("div", { class: "af-drawn af-leases" },

@@ -15,7 +15,7 @@ function draw(state, ui) {
       h("span", null, "time ", h("b", null, seconds(data.now))),
       h("span", null, "messages ", h("b", { "data-testid": "af-sent" }, count(data.sent))),
       notices(state),
-      state.stale ? null : button("heal", { key: "heal", disabled: !data.cuts.length, onClick: () => act("heal") })),
+      state.stale ? null : button("heal", { key: "heal", acts: true, disabled: !data.cuts.length, onClick: () => act("heal") })),
     h("div", { key: "nodes", style: "max-width:480px;margin:auto" }, ring(state, ui, act, circle(state.data.masters, 330)), state.stale ? null : controls(state, ui, act)),
   ]);
   fly(state, ui);

@@ -89,7 +89,7 @@ function draw(state) {
       trouble && !state.stale ? h("span", { key: "lead", class: "af-bad" }, `✕ ${trouble}`) : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       size > 1 ? searchField(state) : null,
-      free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
+      free ? button("cancel", { key: "cancel", acts: true, onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, { partial, failedBefore: data.failed_before, isStale: state.stale || data.last_seen, beside: notices(state) }),
       data.verdict ? h("div", { key: "verdict", class: "af-run-verdict", "data-testid": "af-run-verdict" }, data.verdict) : null),
     data.stale_results ? staleResults(state, data.stale_results) : null,

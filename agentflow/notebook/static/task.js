@@ -36,7 +36,7 @@ export function taskLink(state, task, props) {
 /** Draw a button that runs tasks again, unless the view cannot change the run. */
 export function retryButton(state, label, given, action = "retry") {
   if (state.stale || state.page.readonly || state.data.closed || !state.data.known) return null;
-  return button(label, { key: action, onClick: () => state.do(action, given) });
+  return button(label, { key: action, acts: true, onClick: () => state.do(action, given) });
 }
 
 /** Request the selected task's explanation: immediately when its state changes, otherwise periodically.

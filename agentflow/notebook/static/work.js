@@ -34,7 +34,7 @@ function runRow(state, run, act, opens) {
   let remark = isStalled ? `waits for ${run.reasons[0][1]}` : "";
   if (data.closed) remark = run.ended === null ? "when the cluster was closed" : "";
   const beside = act && run.ended === null && [priorityMenu(state, run, act),
-    button("cancel", { key: "cancel", "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `Cancel the unfinished tasks of ${run.label}.`)];
+    button("cancel", { key: "cancel", acts: true, "aria-label": `cancel ${run.name}`, onClick: () => act("cancel", run.runs) }, `Cancel the unfinished tasks of ${run.label}.`)];
   const opener = run.id ? runLink(state, run.id) : groupButton(state, run);
   return h("div", { key: `${run.runs.key} ${run.runs.first}`, "data-testid": "af-run-row" },
     h("div", { class: "af-runhead" },

@@ -27,7 +27,7 @@ export function workers(state, ui, act) {
   const rows = groups.length && !ui.listsWorkers ? [...groups, ...all.filter((each) => each.status in REVIVE || each.status === "DRAINING").slice(0, ABSENT)] : all;
   return h("div", { key: "workers", class: "af-part" },
     h("div", { class: "af-row" }, caption("workers", data.workers_text, explained("Workers run the tasks, each of which takes a slot while it runs.")),
-      h("span", { class: "af-push" }), ui.act ? button("add worker", { onClick: () => act("add_worker") }, "Start one more worker.") : null),
+      h("span", { class: "af-push" }), ui.act ? button("add worker", { acts: true, onClick: () => act("add_worker") }, "Start one more worker.") : null),
     rows.length ? h("div", { class: "af-workers" }, rows.map((each) => workerRow(each, ui, act))) : h("div", { class: "af-soft" }, "no workers"),
     groups.length ? button(ui.listsWorkers ? "▴ by group" : "▾ each worker", { key: "each", class: "af-mini", onClick: () => { ui.listsWorkers = !ui.listsWorkers; state.paint(); } }, "Switch between a row for each group and one for each worker.") : null,
     data.shared_memory ? h("small", { key: "shared" }, `memory of this process: ${megabytes(data.shared_memory)}`) : null);
@@ -46,6 +46,6 @@ function workerRow(each, ui, act) {
     h("span", { class: `af-meter af-${kind}`, title: cpu, role: "meter", "aria-label": each.name, "aria-valuenow": each.busy, "aria-valuemin": 0, "aria-valuemax": each.room }, h("i", { style: `width:${share * 100}%` })),
     h("small", { class: remedy && each.status !== "PAUSED" ? "af-bad" : "" }, `${remedy ? "✕ " : ""}${each.words}`),
     each.node && ui.act ? h("span", { key: "actions", class: "af-actions" },
-      actions.map((does) => button(does, { class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }, WORKER_HINTS[does]))) : null,
+      actions.map((does) => button(does, { acts: true, class: "af-mini", "aria-label": `${does} ${each.node}`, onClick: () => act(does, { node: each.node }) }, WORKER_HINTS[does]))) : null,
     usage ? h("small", { key: "usage", class: "af-usage", "data-testid": "af-usage" }, usage) : null);
 }
