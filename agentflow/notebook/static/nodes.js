@@ -313,7 +313,7 @@ export function controls(state, ui, act, legend) {
   // A button acts on those of the selected nodes that it applies to, and is left out if there are none.
   const offer = (name, states, hint, props) => {
     const nodes = data.masters.filter((each) => ui.picked.has(each.id) && states.includes(each.state));
-    return nodes.length ? button(name, { key: name, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }, hint) : null;
+    return nodes.length ? button(name, { key: name, acts: true, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }, hint) : null;
   };
   const cutsAround = data.cuts.filter(([a, b]) => picked.includes(a) !== picked.includes(b)).length;
   const reachesOthers = cutsAround < picked.length * (known.size - picked.length);
@@ -324,7 +324,7 @@ export function controls(state, ui, act, legend) {
     offer("restart", ["down"], "Start the selected nodes again from their disks.", { "data-testid": "af-kill" }),
     offer("pause", ["up", "starting"], "Freeze the selected nodes, which keep their memory."),
     offer("resume", ["paused"], "Let the selected nodes continue."),
-    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", onClick: () => act("transfer", { node: one.id }) }, "Ask the leader to hand over to this master.") : null,
-    reachesOthers ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "Partition these nodes from the others.") : null,
+    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", acts: true, onClick: () => act("transfer", { node: one.id }) }, "Ask the leader to hand over to this master.") : null,
+    reachesOthers ? button("cut off", { key: "cut", acts: true, onClick: () => act("partition", { side: picked }) }, "Partition these nodes from the others.") : null,
     button("✕", { key: "none", "aria-label": "clear selection", onClick: () => { ui.picked.clear(); state.paint(); } }, "Clear the selection."));
 }

@@ -168,7 +168,7 @@ function killKey(data, ui, act) {
   const one = nodes.find((each) => each.id === data.leader) || nodes.find((each) => each.state === "down");
   if (!one) return null;
   const back = one.state === "down";
-  return button(`${back ? "restart" : "kill"} ${fit(one.id, 14)}`, { key: "kill", "data-testid": "af-kill", onClick: () => act(back ? "restart" : "kill", { node: one.id }) }, "key S");
+  return button(`${back ? "restart" : "kill"} ${fit(one.id, 14)}`, { key: "kill", acts: true, "data-testid": "af-kill", onClick: () => act(back ? "restart" : "kill", { node: one.id }) }, "key S");
 }
 
 function draw(state) {
