@@ -87,6 +87,7 @@ export function detail(state, states) {
     mine.length && !isSaidAbove ? h("ul", { key: "tries" }, mine.slice(-8).map(([, worker, start, length, end, number]) =>
       h("li", { key: number, class: BAD.has(end) ? "af-bad" : "" }, `attempt ${number} on ${state.data.workers[worker] || "a worker"}: ${ATTEMPT[end].replace("_", " ")}, started at ${seconds(start / 1000)}, took ${seconds(length / 1000)}`))) : null,
     outputParts(state),
+    answer?.earlier_attempt ? h("p", { key: "earlier", class: "af-soft", "data-testid": "af-earlier-error" }, `error of the earlier attempt ${answer.earlier_attempt}`) : null,
     answer && answer.traceback ? h("pre", { key: "trace", tabindex: 0, "aria-label": "traceback", "data-testid": "af-traceback" }, answer.traceback) : null,
     valueParts(state, (task) => taskLink(state, task)));
 }

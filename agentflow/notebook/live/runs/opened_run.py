@@ -57,20 +57,16 @@ class RunOpener:
             post({"error": f"{type(error).__name__}: {error}"})
             return
         post({"module": module(RunScene.module)})
-        self._token, self._view = token, _RunView(_OpenedScene(run, parent.scene), post)
+        self._token, self._view = token, _RunView(_OpenedScene(run), post)
         self._feed.add(self._view)
 
 
 class _OpenedScene(RunScene):
     """The scene of a run that may have no variable. It keeps the run alive."""
 
-    def __init__(self, run: Run, parent: Scene) -> None:
+    def __init__(self, run: Run) -> None:
         super().__init__(run)
-        self._opened, self._parent = run, parent
-
-    @property
-    def variable_name(self) -> str:
-        return f"{self._parent.variable_name}.runs[{self._opened.id!r}]"
+        self._opened = run
 
 
 class _RunView:

@@ -21,6 +21,7 @@ from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import SETTLED, AttemptRow, StateCode
 from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
+from agentflow.introspection.cells import variable_of
 from agentflow.notebook.live.runs import task_card
 from agentflow.notebook.live.runs.check_button import CheckButton
 from agentflow.notebook.live.runs.retries import Retry, retry_of_state, retry_of_task
@@ -92,7 +93,6 @@ class RunScene(Scene):
 
     module: ClassVar[str] = "run.js"
     label: ClassVar[str] = "run"
-    variable: ClassVar[str] = "run"
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
@@ -116,6 +116,12 @@ class RunScene(Scene):
         self._context = contextvars.copy_context()
         """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
         self._check = CheckButton(self._context)
+
+    @property
+    def variable_name(self) -> str:
+        """The run's variable or, if it has none, its place in the cluster. `run` may well name another run."""
+        run = self.subject
+        return variable_of(run) or f"{variable_of(cluster_of(run), 'cluster')}.runs[{run.id!r}]"
 
     @property
     def cluster(self) -> Any:
@@ -443,7 +449,7 @@ class RunScene(Scene):
         at, needs = _position(run, given), self._analysis.needs
         return Action(
             f"{variable}.explain({run.tasks[at]!r})",
-            lambda: task_card.explanation(run, at, needs[at] if at < len(needs) else ()),
+            lambda: task_card.explanation(run, variable, at, needs[at] if at < len(needs) else ()),
             changes=False,
         )
 

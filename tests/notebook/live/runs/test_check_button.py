@@ -42,7 +42,7 @@ def test_the_button_repeats_as_many_calls_as_it_says_and_none_before_it_is_press
         scene = RunScene(run)
         assert snapshot(scene)["check"]["calls"] == offered
         assert len(calls) == size
-        assert scene.action("check", {}).line == "run.check()"
+        assert scene.action("check", {}).line == f"cluster.runs[{run.id!r}].check()"
         press(scene, "check")
         assert f"Repeated {offered} of {size} calls; all agree." in ended(scene)["html"]
 
@@ -54,7 +54,7 @@ def test_the_sample_grows_to_cover_every_function(sim):
     run = sim.submit(flow).wait()
     scene = RunScene(run)
     assert snapshot(scene)["check"]["calls"] == 25
-    assert scene.action("check", {}).line == "run.check(sample=25)"
+    assert scene.action("check", {}).line == f"cluster.runs[{run.id!r}].check(sample=25)"
 
 
 def test_an_unfinished_an_empty_and_a_released_run_have_no_button(sim):

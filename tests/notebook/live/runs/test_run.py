@@ -214,7 +214,7 @@ def test_a_failure_brings_its_traceback_and_says_why(sim):
     answer = action.call()
     assert "boom" in answer["traceback"]
     assert "failed" in answer["text"]
-    assert action.line == f"run.explain({HOSTILE!r})"
+    assert action.line == f"cluster.runs['run-1'].explain({HOSTILE!r})"
 
 
 @pytest.mark.parametrize("task", [-1, 1, "0", None, True, 1.5])
