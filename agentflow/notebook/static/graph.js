@@ -187,7 +187,7 @@ function groupBox(state, box, i, states, onPath) {
   const label = `${box.label}: ${many(size, "task")}, ${text}`;
   const isListed = ui.list && ui.boxOf[ui.list.task] === i;
   const open = () => {
-    ui.list = isListed ? null : newTables(box.members[0]);
+    ui.list = isListed ? null : newTables("box", box.members[0]);
     pickTask(state, null);
     state.paint();
   };

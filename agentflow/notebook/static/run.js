@@ -9,7 +9,7 @@ import { followValues, onValues } from "./values.js";
 import { checkButton, checkPart, onCheck } from "./check.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
-import { failuresPart } from "./failures.js";
+import { failuresLink, failuresPart } from "./failures.js";
 import { boxList, newTables, onTable, tablesPart } from "./runtables.js";
 import { followSelection, onFound, onRelated, searchField } from "./selection.js";
 
@@ -48,9 +48,10 @@ function keep(state) {
 // --- the whole view -------------------------------------------------------------------------------------------------
 
 /** Say that a finished run has failed or cancelled tasks: "100 %" would read as success. */
-function outcome({ done, counts, failed }, size) {
+function outcome(state, size) {
+  const { done, counts, failed } = state.data;
   const share = (number) => (number < size ? `${count(number)} ` : size > 1 ? "all " : "");
-  if (done && failed) return h("b", { class: "af-bad" }, `✗ ${share(failed)}failed`);
+  if (done && failed) return failuresLink(state, h("b", { class: "af-bad" }, `✗ ${share(failed)}failed`), undefined, "af-outcome");
   return done && counts[6] ? h("b", null, `⊘ ${share(counts[6])}cancelled`) : null;
 }
 
@@ -81,7 +82,7 @@ function draw(state) {
   followValues(state, states);
   drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
-      h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
+      h("span", { "data-testid": "af-progress" }, outcome(state, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       data.failed ? retryButton(state, "retry failed tasks") : null,
       data.counts[6] ? retryButton(state, `run ${many(data.counts[6], "cancelled task")}`, {}, "retry cancelled") : null,
       checkButton(state),
@@ -106,14 +107,14 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, task: null, answer: null, span: null, check: null, tables: newTables() };
+    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, failures: null, task: null, answer: null, span: null, check: null, tables: newTables() };
     return view(model, el, {
       name: "run",
       draw,
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); onFound(state, reply); onCheck(state, reply); };
+        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onTable(ui.failures, reply); onRelated(ui, reply); onFound(state, reply); onCheck(state, reply); };
         keep(state);
       },
       history: (state, data) => {

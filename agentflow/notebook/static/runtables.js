@@ -1,4 +1,4 @@
-// The tables of a run, which open on request: its tasks, those of one box, and the time by function.
+// The tables of a run, which open on request: its tasks, those of one box, its failures, and the time by function.
 
 import { h, button, caption, megabytes, count, fit, many, seconds } from "./dom.js";
 import { filterField, sortableTable, sortedRows } from "./sorting.js";
@@ -6,31 +6,29 @@ import { taskLink } from "./task.js";
 
 const TIMES = ["function", "share", "total", "attempts", "mean", "longest", "CPU", "peak memory"];
 const OF_BOX = ["task", "call", "state", "error", "took", "attempts", "worker"];
+const OF_FAILURES = ["task", "call", "error"];
 const DURATIONS = new Set(["started", "took", "total", "mean", "longest", "CPU"]);
 
-/** With a task, the table lists only its box. A box has no identity of its own, because a growing graph is grouped anew. */
-export function newTables(task) {
-  return { task, open: null, filter: "", order: null, timesOrder: null, answer: null, asked: null, waits: false, due: 0 };
+/**
+ * A `list` has only some tasks: the "box" of a task, or the "failures" with the cause of a task, or all of them.
+ * A box has no identity of its own, because a growing graph is grouped anew.
+ */
+export function newTables(list, task) {
+  return { list, task, open: null, filter: "", order: null, timesOrder: null, answer: null, asked: null, waits: false, due: 0 };
 }
 
-/** Open the table of tasks with a filter. */
-export function showTasks(state, filter) {
-  Object.assign(state.ui.tables, { open: "tasks", filter });
-  state.paint();
-}
-
-export function onTable(tables, reply) {
-  const isMine = tables && (reply.table ? reply.table.of === (tables.task ?? null) : reply.error);
+export function onTable(tables, { table, error }) {
+  const isMine = tables && (table ? table.list === (tables.list ?? null) && table.of === (tables.task ?? null) : error);
   if (!isMine) return;
   tables.waits = false;
-  tables.due = performance.now() + 1000 * (reply.table ? reply.table.again_s : 1);
-  if (reply.table) tables.answer = reply.table;
+  tables.due = performance.now() + 1000 * (table ? table.again_s : 1);
+  if (table) tables.answer = table;
 }
 
 /** Request the rows of the tasks: at once if the query has changed or the run has ended, otherwise when the kernel can afford it. */
 function refreshTasks(state, tables) {
   const { data } = state;
-  const query = { task: tables.task, filter: tables.filter, column: null, ...tables.order };
+  const query = { list: tables.list, task: tables.task, filter: tables.filter, column: null, ...tables.order };
   const asked = JSON.stringify([query, data.frozen && data.attempts]);
   if (tables.waits || state.stale || (asked === tables.asked && (data.frozen || performance.now() < tables.due))) return;
   Object.assign(tables, { asked, waits: true });
@@ -48,8 +46,10 @@ function tasksTable(state, tables, only) {
   refreshTasks(state, tables);
   if (!tables.answer) return null;
   const { columns: all, more } = tables.answer;
-  const hasCalls = only && tables.answer.rows.some((row) => row[all.indexOf("call")]);
-  const columns = (only || all).filter((name) => hasCalls || name !== "call");
+  const isFilled = (name) => tables.answer.rows.some((row) => row[all.indexOf(name)]);
+  // At the end of the whole table, errors would be out of sight.
+  const whole = isFilled("error") ? [...new Set(["task", "state", "error", ...all])] : all;
+  const columns = (only || whole).filter((name) => name !== "call" || (only && isFilled("call")));
   const places = columns.map((name) => all.indexOf(name));
   const rows = tables.answer.rows.map((row) => [...places, all.length].map((at) => row[at]));
   const cell = (value, column, row) => (column === "task" ? taskLink(state, row[columns.length])
@@ -65,16 +65,27 @@ export function boxList(state) {
   const { list } = ui;
   const box = list && ui.boxes[ui.boxOf[list.task]];
   if (!box) return null;
+  const title = caption("box", `${box.label}: ${many(box.members.length, "task")}${list.order ? "" : ", failures first"}`);
+  return taskList(state, list, { title, what: "tasks of the box", testid: "af-box-list", columns: OF_BOX, close: () => { ui.list = null; } });
+}
+
+/** List the failures that were asked for, with their calls and errors. */
+export function failureList(state, title) {
+  const { ui } = state;
+  return taskList(state, ui.failures, { title, what: "failures", testid: "af-failure-list", columns: OF_FAILURES, close: () => { ui.failures = null; } });
+}
+
+function taskList(state, list, { title, what, testid, columns, close }) {
   // Below a tall graph it would open out of sight.
   const show = (node) => {
     if (list.answer && !list.wasShown) requestAnimationFrame(() => node.scrollIntoView({ block: "nearest" }));
     list.wasShown = Boolean(list.answer);
   };
-  return h("div", { key: "list", class: "af-runtables af-boxlist", "data-testid": "af-box-list", ref: show },
-    h("div", { key: "head", class: "af-row" }, caption("box", `${box.label}: ${many(box.members.length, "task")}${list.order ? "" : ", failures first"}`), h("span", { class: "af-push" }),
-      filterField("tasks of the box", list.filter, (text) => { list.filter = text; state.paint(); }),
-      button("✕", { key: "x", class: "af-mini", "aria-label": "close the list", onClick: () => { ui.list = null; state.paint(); } })),
-    tasksTable(state, list, OF_BOX));
+  return h("div", { key: "list", class: "af-runtables af-boxlist", "data-testid": testid, ref: show },
+    h("div", { key: "head", class: "af-row" }, title, h("span", { class: "af-push" }),
+      filterField(what, list.filter, (text) => { list.filter = text; state.paint(); }),
+      button("✕", { key: "x", class: "af-mini", "aria-label": "close the list", onClick: () => { close(); state.paint(); } })),
+    tasksTable(state, list, columns));
 }
 
 function timesTable(state) {
@@ -97,6 +108,6 @@ export function tablesPart(state) {
   });
   return h("div", { key: "tables", class: "af-runtables", "data-testid": "af-run-tables" },
     h("div", { key: "head", class: "af-row" }, toggle("tasks"), toggle("time by function"), h("span", { class: "af-push" }),
-      tables.open === "tasks" ? filterField("tasks", tables.filter, (text) => showTasks(state, text)) : null),
+      tables.open === "tasks" ? filterField("tasks", tables.filter, (text) => { tables.filter = text; state.paint(); }) : null),
     tables.open === "tasks" ? tasksTable(state, tables) : tables.open ? timesTable(state) : null);
 }

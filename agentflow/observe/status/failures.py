@@ -49,16 +49,7 @@ def causes_of(
     >>> [(cause.type, cause.count) for cause in causes_of(reports, "xyz", lambda task: "")]
     [('KeyError', 2), ('OSError', 1)]
     """
-    frames: dict[str, _Frame | None] = {}
-    groups: dict[tuple[str, _Frame | None, str], list[int]] = {}
-    for task in sorted(reports):
-        report = reports[task]
-        # Without its message, a traceback is usually one that was parsed before.
-        stack = report.traceback.rpartition(f"{report.type}: {report.message}")[0] or report.traceback
-        frame = frames[stack] if stack in frames else frames.setdefault(stack, _users_frame(stack))
-        pattern = "" if frame else _VARIABLE.sub("", report.message[:MESSAGE_CHARS])
-        groups.setdefault((report.type, frame, pattern), []).append(task)
-    frequent = sorted(groups.items(), key=lambda group: -len(group[1]))[:CAUSES]
+    frequent = sorted(_by_cause(reports).items(), key=lambda group: -len(group[1]))[:CAUSES]
     return tuple(
         Cause(
             shorten(kind, 80),
@@ -71,6 +62,25 @@ def causes_of(
         )
         for (kind, frame, _), tasks in frequent
     )
+
+
+def tasks_failed_like(reports: Mapping[int, ErrorReport], task: int) -> list[int]:
+    """Return the tasks that have the same cause as one, including that one; none if it has not failed."""
+    return next((tasks for tasks in _by_cause(reports).values() if task in tasks), [])
+
+
+def _by_cause(reports: Mapping[int, ErrorReport]) -> dict[tuple[str, _Frame | None, str], list[int]]:
+    """Group tasks by the type of their error, and its frame or else the pattern of its message."""
+    frames: dict[str, _Frame | None] = {}
+    groups: dict[tuple[str, _Frame | None, str], list[int]] = {}
+    for task in sorted(reports):
+        report = reports[task]
+        # Without its message, a traceback is usually one that was parsed before.
+        stack = report.traceback.rpartition(f"{report.type}: {report.message}")[0] or report.traceback
+        frame = frames[stack] if stack in frames else frames.setdefault(stack, _users_frame(stack))
+        pattern = "" if frame else _VARIABLE.sub("", report.message[:MESSAGE_CHARS])
+        groups.setdefault((report.type, frame, pattern), []).append(task)
+    return groups
 
 
 def _users_frame(stack: str) -> _Frame | None:

@@ -38,6 +38,7 @@ from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.clusters import last_seen_at
 from agentflow.observe.status.descriptions import Descriptions
+from agentflow.observe.status.failures import tasks_failed_like
 from agentflow.observe.status.milestones import Milestone, during, outside, until
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.standstill import allows_estimate, standstill_of
@@ -460,8 +461,18 @@ class RunScene(Scene):
         seen, progress = self._seen, progress_of(run)
         states = bytes(progress.states) if seen is None or run.done else seen.states
         span = (0.0, 0.0) if seen is None else (seen.submitted, seen.last_seen_at or seen.now)
-        box = self._graph.box_of(_position(run, given)) if "task" in given else None
-        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), box)
+        chosen = self._listed_tasks(run, given)
+        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), chosen)
+
+    def _listed_tasks(self, run: Any, given: Mapping[str, Any]) -> Sequence[int] | None:
+        """Return the tasks of a list: a task's box, the failures with a task's cause, or all failures. None means all."""
+        kind = given.get("list")
+        if kind == "box":
+            return self._graph.box_of(_position(run, given))
+        if kind == "failures":
+            reports = {task: failure.report for task, failure in progress_of(run).failures.items()}
+            return tasks_failed_like(reports, _position(run, given)) if "task" in given else list(reports)
+        return None
 
     def _search(self, run: Any, text: str) -> dict[str, Any]:
         describe, wanted = self._describer(run), text.lower()

@@ -48,7 +48,7 @@ def task_table(
     span: tuple[float, float],
     given: Mapping[str, Any],
     describe: Callable[[int], str],
-    box: Sequence[int] | None = None,
+    only: Sequence[int] | None = None,
 ) -> dict[str, Any]:
     """Return the first rows of the table. Each ends with its task's position.
 
@@ -62,7 +62,7 @@ def task_table(
         The browser's request: the words of a `filter`, the `column` to sort by or None, and `descending`.
     describe : callable
         Returns a task's call. That is slow, so it is asked only for the rows that need it.
-    box : sequence of int, optional
+    only : sequence of int, optional
         List only these tasks, with failures first.
     """
     began, column = time.thread_time(), given.get("column")
@@ -70,8 +70,8 @@ def task_table(
         raise InvalidConfig(f"the table of tasks has no column {column!r}", field="column")
     words = word(given, "filter").lower().split()
     rows = list(_rows(ids, states, seen, *span))
-    if box is not None:
-        inside = set(box)
+    if only is not None:
+        inside = set(only)
         rows = [row for row in rows if row[-1] in inside]
         rows.sort(key=lambda row: _URGENCY.get(states[row[-1]], len(_URGENCY)))
 
@@ -92,6 +92,7 @@ def task_table(
     first = list(map(with_call, first))
     return {
         "table": {
+            "list": given.get("list"),
             "of": given.get("task"),
             "columns": COLUMNS,
             "rows": [[short(cell) if isinstance(cell, str) else cell for cell in row] for row in first],

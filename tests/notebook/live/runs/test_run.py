@@ -325,3 +325,27 @@ def test_a_snapshot_of_ten_thousand_tasks_is_small_and_soon_made(sim):
         assert len(json.dumps(data)) < 20_000
         spent.append(time.process_time() - began)
     assert min(spent) < 0.5
+
+
+def test_a_list_of_failures_has_the_calls_and_errors_of_one_cause_or_of_all(sim):
+    def parse(text):
+        if text.startswith("-"):
+            raise ValueError("negative")
+        return float(text)
+
+    run = sim.map(parse, ["1", "2,5", "-3", "4,5", "-5"]).wait()
+    scene = RunScene(run)
+    look(scene, sim)
+
+    def listed(**cause):
+        table = scene.action("tasks", {"list": "failures", "filter": "", **cause}).call()["table"]
+        return [
+            tuple(row[table["columns"].index(name)] for name in ("call", "error")) for row in table["rows"]
+        ]
+
+    assert listed(task=2) == [
+        ("parse('-3')", "ValueError: negative"),
+        ("parse('-5')", "ValueError: negative"),
+    ]
+    assert [call for call, _ in listed(task=1)] == ["parse('2,5')", "parse('4,5')"]
+    assert len(listed()) == 4

@@ -34,7 +34,7 @@ def test_a_box_lists_a_failure_first_even_if_it_is_beyond_the_rows_shown():
     scene, reading = RunScene(run), ClusterReading(sim, Tail())
     scene.fixed(reading)
     scene.snapshot(reading)
-    table = scene.action("tasks", {"task": 7, "filter": ""}).call()["table"]
+    table = scene.action("tasks", {"list": "box", "task": 7, "filter": ""}).call()["table"]
     assert [row[0] for row in table["rows"][:2]] == ["abs[149]", "abs[0]"]
     assert len(table["rows"]) + table["more"] == 150
     for name in ("tasks", "related"):
