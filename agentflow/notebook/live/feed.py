@@ -79,6 +79,8 @@ PICTURE_SHARE: Final = 0.01
 LINGER_SECS: Final = 0.5
 """How long the action thread waits for another job before it exits."""
 
+CLOSED: Final = "the cluster is closed"
+
 _log = logging.getLogger("agentflow")
 
 
@@ -106,6 +108,8 @@ class Feed:
     def __init__(self, cluster: ClusterAPI) -> None:
         self._cluster = weakref.ref(cluster)
         self._views: dict[int, ViewState] = {}
+        self._finished: weakref.WeakSet[View] = weakref.WeakSet()
+        """The views that have had a final snapshot. They still have buttons, until the cluster is closed."""
         self._lock = threading.Lock()
         self._wake = threading.Event()
         self._thread: threading.Thread | None = None
@@ -126,9 +130,14 @@ class Feed:
         self.wake()
 
     def resume(self, view: View) -> None:
-        """Update a view again if its subject has changed since its final snapshot, as a retried run has."""
+        """Update a view again if its subject has changed since its final snapshot, as a retried run has.
+
+        If the subject is gone, tell the view.
+        """
         scene = view.scene
-        if scene.subject is not None and scene.version != scene.last_version:
+        if scene.subject is None:
+            view.failed = _gone(scene)
+        elif scene.version != scene.last_version:
             self.add(view)
 
     def catch_up(self, view: View) -> None:
@@ -146,6 +155,10 @@ class Feed:
         """Capture the final state of the cluster before its `close` returns."""
         for shown in list(self._views.values()):
             self._finish(shown)
+        with self._lock:
+            finished = list(self._finished)
+        for view in finished:
+            view.failed = CLOSED
         cluster = self._cluster()
         if cluster is not None:
             session.freeze(cluster)
@@ -274,6 +287,8 @@ class Feed:
         self.drop(view)
         # If the snapshot failed, the old `last_version` makes the next heartbeat try again.
         if shown.is_finished:
+            with self._lock:
+                self._finished.add(view)
             scene.last_version = version
             self.resume(view)  # it may have been retried meanwhile
 
@@ -329,9 +344,9 @@ class Feed:
         except Exception as error:
             scene = shown.view.scene
             if scene.subject is None:
-                shown.view.failed = f"no variable refers to the {scene.label}"
+                shown.view.failed = _gone(scene)
             elif reading.cluster.closed:
-                shown.view.failed = "the cluster is closed"
+                shown.view.failed = CLOSED
             else:
                 self._report(shown.view, error)
             return False
@@ -372,6 +387,10 @@ class Feed:
         shown.bytes = len(encoded)
         view.snapshot = encoded
         shown.is_finished = final
+
+
+def _gone(scene: Scene) -> str:
+    return f"no variable refers to the {scene.label}"
 
 
 _feeds: weakref.WeakKeyDictionary[ClusterAPI, Feed] = weakref.WeakKeyDictionary()

@@ -71,7 +71,7 @@ class LiveView(LazyWidget, anywidget.AnyWidget):
     fixed = traitlets.Bytes(b"").tag(sync=True)
     snapshot = traitlets.Bytes(b"").tag(sync=True)
     failed = traitlets.Unicode("").tag(sync=True)
-    """The error that prevented the last snapshot, or ""."""
+    """Why there is no newer snapshot, or "": an error, or that the subject is gone or its cluster closed."""
     picture = traitlets.Unicode("").tag(sync=True)
     """The static picture as HTML, for the saved notebook."""
     printed = traitlets.List(traitlets.Unicode()).tag(sync=True)

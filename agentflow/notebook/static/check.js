@@ -13,7 +13,7 @@ function currentCheck({ ui, data }) {
 /** Draw the button, unless there is nothing to repeat or a check is under way. */
 export function checkButton(state) {
   const offer = state.data.check;
-  if (!offer || state.stale || currentCheck(state)?.running) return null;
+  if (!offer || !state.canAct || currentCheck(state)?.running) return null;
   const title = "Call the function again in the kernel, one call at a time and with its side effects, and compare the results with the run's. A call that differs is made up to three more times.";
   return button(`check: repeat ${many(offer.calls, "call")}`, { key: "check", "data-testid": "af-check", acts: true, onClick: () => state.do("check") }, title);
 }

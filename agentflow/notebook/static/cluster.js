@@ -51,7 +51,7 @@ function draw(state) {
     closeReplay(state);
     state.do(name, given);
   };
-  const free = !data.frozen && !data.closed && !state.stale && !state.page.readonly;
+  const free = !data.frozen && state.canAct;
   ui.act = free;
   root.setAttribute("aria-label", `cluster ${data.title}`);
   drawView(state, [

@@ -44,6 +44,7 @@ export function view(model, el, { name, draw, keep, history }) {
   const state = { root, page: { ...NOTEBOOK, ...model.page }, fixed: null, data: null, last: null, stale: "", updatedAt: performance.now(), answeredAt: performance.now() };
   let asked = 0;
   let frozen = false;
+  let isConnected = true;
 
   // Sending to a stopped kernel fails. Show that in the view rather than on the console.
   function send(what) {
@@ -81,6 +82,7 @@ export function view(model, el, { name, draw, keep, history }) {
       waiting = false;
       if (!root.isConnected && state.data) return;
       state.stale = staleness();
+      state.canAct = canAct();
       if (state.data) {
         const isHidden = !root.clientWidth;
         draw(state);
@@ -117,6 +119,7 @@ export function view(model, el, { name, draw, keep, history }) {
   function message(content, buffers) {
     state.answeredAt = performance.now();
     state.dead = false; // sending also fails while the connection is being restored
+    isConnected = true;
     if (content.what === "done" || content.what === "answer") {
       if (content.what === "done" || content.error) state.last = content;
       if (state.answered) state.answered(content);
@@ -127,12 +130,20 @@ export function view(model, el, { name, draw, keep, history }) {
       const bytes = buffers[0];
       history(state, JSON.parse(new TextDecoder().decode(new Uint8Array(bytes.buffer || bytes, bytes.byteOffset || 0, bytes.byteLength))));
       paint();
+    } else {
+      updateStale();
     }
   }
   // A finished view needs no kernel until the user sends a query.
   function gone(asked) {
-    if ((frozen && asked !== true) || state.dead) return;
-    state.dead = true;
+    isConnected = false;
+    if (!frozen || asked === true) state.dead = true;
+    updateStale();
+  }
+  // The widget manager reports a restart of the kernel, but also a connection that is back. A reply tells them apart.
+  function onConnectionChange() {
+    isConnected = false;
+    sendHeartbeat();
     updateStale();
   }
   // Return why the view is stale, or "".
@@ -148,8 +159,12 @@ export function view(model, el, { name, draw, keep, history }) {
     if (failed) return `This view is out of date, because it could not be drawn: ${failed}`;
     return isLate ? "The kernel is responding, but the cluster is not: its event loop is blocked." : "";
   }
+  // A finished view is never stale, but its buttons need the kernel, the cluster and the subject.
+  function canAct() {
+    return !staleness() && !state.page.readonly && !state.data?.closed && !model.get("failed") && isConnected;
+  }
   function updateStale() {
-    if (staleness() !== state.stale) paint();
+    if (staleness() !== state.stale || canAct() !== state.canAct) paint();
   }
   function failure() {
     state.answeredAt = performance.now();
@@ -170,6 +185,7 @@ export function view(model, el, { name, draw, keep, history }) {
   model.on("change:failed", failure);
   model.on("msg:custom", message);
   model.on("comm:close", gone);
+  model.on("comm_live_update", onConnectionChange);
 
   // The observer fires as soon as the view is attached to the page.
   let visible = null;
@@ -247,6 +263,7 @@ export function view(model, el, { name, draw, keep, history }) {
     model.off("change:failed", failure);
     model.off("msg:custom", message);
     model.off("comm:close", gone);
+    model.off("comm_live_update", onConnectionChange);
     root.remove();
   };
 }

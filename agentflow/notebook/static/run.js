@@ -71,7 +71,7 @@ function draw(state) {
   ui.progress = new Map(data.running.map(([task, , , , progress]) => [task, progress]));
   // The task that reported 100 % has not ended yet, and neither has the run.
   const partial = Math.min(data.partial, Math.max(0, size * 0.999 - settled));
-  const free = !data.frozen && !data.done && !state.stale && !state.page.readonly;
+  const free = !data.frozen && !data.done && state.canAct;
   const left = data.to_go && !state.stale ? `, ${data.to_go}` : "";
   const words = state.stale && !data.done ? "last seen after" : data.took;
   const took = data.timed ? `${words} ${seconds(data.now)}${left}` : data.took;

@@ -35,7 +35,7 @@ export function taskLink(state, task, props) {
 
 /** Draw a button that runs tasks again, unless the view cannot change the run. */
 export function retryButton(state, label, given, action = "retry") {
-  if (state.stale || state.page.readonly || state.data.closed || !state.data.known) return null;
+  if (!state.canAct || !state.data.known) return null;
   return button(label, { key: action, acts: true, onClick: () => state.do(action, given) });
 }
 

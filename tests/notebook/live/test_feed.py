@@ -331,3 +331,17 @@ def test_a_final_snapshot_that_failed_is_sent_at_the_next_heartbeat(cluster, mon
         until(lambda: view.failed and not view._feed._views)
     view._heard(view, {"what": "seen"}, [])
     until(lambda: shown(view).get("frozen") and not view.failed)
+
+
+def test_a_finished_view_learns_that_its_run_is_gone_or_its_cluster_closed(cluster):
+    kept, dropped = (cluster.submit(int, text).wait(60) for text in ("one", "two"))
+    of_kept, of_dropped = kept.watch(), dropped.watch()
+    until(
+        lambda: shown(of_kept).get("frozen") and shown(of_dropped).get("frozen") and not of_kept._feed._views
+    )
+    dropped = weakref.ref(dropped)
+    until_collected(dropped)
+    of_dropped.catch_up()
+    assert (of_kept.failed, of_dropped.failed) == ("", "no variable refers to the run")
+    cluster.close()
+    assert of_kept.failed == "the cluster is closed"

@@ -39,4 +39,4 @@ def test_a_box_lists_a_failure_first_even_if_it_is_beyond_the_rows_shown():
     assert len(table["rows"]) + table["more"] == 150
     for name in ("tasks", "related"):
         with pytest.raises(af.NoSuchTask):
-            scene.action(name, {"task": 151, "filter": ""}).call()
+            scene.action(name, {"list": "box", "task": 151, "filter": ""}).call()
