@@ -568,7 +568,7 @@ class RunManager:
             backend.wait(None, lambda: run_id in registry or not self._is_in_tables(run_id), REGISTER_SECS)
         run = registry.get(run_id)
         if run is None:
-            known = list(registry)
+            known = self._known_ids()
             names = ", ".join(known if len(known) <= 20 else [*known[:10], "...", *known[-10:]])
             message = f"there is no run {run_id!r}; this cluster has {names or 'none'}"
             if self.retention is not None and self.retention.has_dropped_tables:
@@ -577,6 +577,10 @@ class RunManager:
                 )
             raise NoSuchTask(message, task=run_id)
         return run
+
+    def _known_ids(self) -> list[RunId]:
+        """List the ids that `attach` accepts."""
+        return list(self.registry)
 
     def all(self) -> dict[RunId, Run]:
         """Return all runs by id."""

@@ -30,7 +30,7 @@ from agentflow.errors import AgentflowError, NoSuchTask, ObjectLost, Unpicklable
 from agentflow.execution.submission.compile import CallTable, task_id_of
 from agentflow.execution.submission.stored_flow import unpack_flow
 from agentflow.execution.worker.slot_lending import order_here
-from agentflow.ids import AttemptId, RunId, TaskId
+from agentflow.ids import AttemptId, RunId, TaskId, in_order
 from agentflow.introspection.cells import program_path
 from agentflow.objects import ObjectStore
 from agentflow.observe.tables.rows import Source
@@ -92,6 +92,12 @@ class SharedRunManager(RunManager):
         self._publish_attached()
         self._await_updates([progress_of(run)])
         return run
+
+    def _known_ids(self) -> list[RunId]:
+        backend = self.backend
+        # The registry has only those runs of other programs that were asked for.
+        others = [] if backend.closed else backend.read(lambda: list(backend.plane().runs))
+        return sorted({*self.registry, *others}, key=in_order)
 
     def all(self) -> dict[RunId, Run]:
         """Return all runs that the masters know, by id."""
