@@ -27,7 +27,7 @@ def queue_part(reading: ClusterReading) -> dict[str, Any]:
         "peak": chart.peak,
         "layers": [[layer.colour, layer.text] for layer in chart.layers],
         "steps": [
-            [_across(chart, point.time), *(getattr(point, layer.name) for layer in chart.layers)]
+            [_across(chart, point.time), *chart.thicknesses(point)]
             for point in thinned(chart.points, chart.end, POINTS)
         ],
         "times": [[_across(chart, time), text] for time, text in chart.time_ticks],

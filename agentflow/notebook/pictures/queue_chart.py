@@ -43,6 +43,9 @@ LABEL_SHARE: Final = 0.16
 MARK_SHARE: Final = 0.02
 """The least distance between two marks of submissions, as a share of the width."""
 
+THINNEST_SHARE: Final = 0.06
+"""The least thickness of a layer, as a share of the height, so that a few urgent tasks show on top of a backlog."""
+
 TIME_STEPS: Final = 6
 DEPTH_STEPS: Final = 3
 LABEL_CHARS: Final = 120
@@ -85,6 +88,22 @@ class QueueChart(msgspec.Struct, frozen=True):
     def share(self, time: float) -> float:
         """Return the position of a time from 0 to 1, clamped to the window."""
         return min(max((time - self.begin) / (self.end - self.begin), 0.0), 1.0)
+
+    def thicknesses(self, point: QueuePoint) -> list[int]:
+        """Return how thick to draw each layer, in tasks. Thin ones borrow from the thickest, so the sum is exact.
+
+        Examples
+        --------
+        >>> point = QueuePoint(0, low=1960, urgent=40)
+        >>> QueueChart("", peak=2000, layers=layers_of([point], point)).thicknesses(point)
+        [1880, 120]
+        """
+        depths: list[int] = [getattr(point, layer.name) for layer in self.layers]
+        # The thickest layer keeps at least half, or a short queue would show its priorities in the wrong proportion.
+        least = min(int(THINNEST_SHARE * self.peak), max(depths) // (2 * len(depths)))
+        drawn = [max(depth, least) if depth else 0 for depth in depths]
+        drawn[depths.index(max(depths))] -= sum(drawn) - sum(depths)
+        return drawn
 
     @property
     def description(self) -> str:

@@ -1,6 +1,6 @@
 """Draws the depth of the queue over time as SVG, stacked by priority.
 
-If there are more samples than pixels, each interval shows its maximum, and never a depth that it did not have.
+If there are more samples than pixels, each interval shows its maximum, and never a total that it did not have.
 """
 
 from __future__ import annotations
@@ -77,8 +77,9 @@ def _curve(chart: QueueChart, width: float, height: float) -> Iterable[str]:
     points = thinned(chart.points, chart.end, max(1, int(width / STEP_PX)))
     xs = [*(width * chart.share(point.time) for point in points), width]
     floor = [0] * len(points)
-    for layer in chart.layers:
-        level = [low + getattr(point, layer.name) for low, point in zip(floor, points, strict=True)]
+    by_layer = zip(*map(chart.thicknesses, points), strict=True)
+    for layer, thicknesses in zip(chart.layers, by_layer, strict=True):
+        level = [low + thickness for low, thickness in zip(floor, thicknesses, strict=True)]
         yield svg.path(_area(xs, floor, level, height, height / chart.peak), layer.colour, 0)
         floor = level
 

@@ -13,7 +13,7 @@ from agentflow.notebook.live.queue import queue_part
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import SAMPLES, Tail
 from agentflow.notebook.pictures import panel
-from agentflow.notebook.pictures.queue_chart import chart_of
+from agentflow.notebook.pictures.queue_chart import QueueChart, chart_of, layers_of
 from agentflow.notebook.pictures.queue_depth import queue
 from agentflow.observe.status import ClusterStatus, QueuePoint, RunSummary, published
 
@@ -197,3 +197,23 @@ def test_without_a_quorum_the_depth_is_the_last_one_seen():
     assert live_chart(sim.run_for(5))["caption"] == "36 waiting when last seen"
     assert "36 waiting when last seen" in texts(sim.plot.queue().svg())
     assert "last seen" in sim.plot.queue(ax=Figure().add_subplot()).get_title()
+
+
+def test_a_few_urgent_tasks_show_on_top_of_a_backlog():
+    sim = af.Simulation(masters=1, workers=0, seed=1)
+    sim.map(abs, range(2000), priority="low")
+    sim.map(str, range(40), priority="urgent")
+    chart = live_chart(sim.run_for(1))
+    _, low, urgent = chart["steps"][-1]
+    assert urgent / chart["peak"] > 0.05
+    assert low + urgent == 2040
+    assert [text for _, text in chart["layers"]] == ["low 2,000", "urgent 40"]
+
+
+@given(st.tuples(*[st.integers(0, 3000)] * 4), st.integers(0, 10_000))
+def test_thickened_layers_keep_their_total_and_none_appears_or_vanishes(depths, more):
+    point, full = QueuePoint(0, *depths), QueuePoint(0, 1, 1, 1, 1)
+    drawn = QueueChart("", peak=point.depth + more, layers=layers_of([full], full)).thicknesses(point)
+    assert sum(drawn) == point.depth
+    assert list(map(bool, drawn)) == list(map(bool, depths))
+    assert drawn[depths.index(max(depths))] >= max(depths) / 2
