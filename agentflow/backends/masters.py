@@ -17,7 +17,7 @@ from agentflow.core.raft import ConfigChange, RaftConfig, RaftMachine, Stored, T
 from agentflow.core.raft.messages import ConfState
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import Refused
-from agentflow.ids import NodeId
+from agentflow.ids import Index, NodeId, Term
 from agentflow.runtime.host import Host
 from agentflow.runtime.ports import load
 
@@ -158,6 +158,10 @@ class MasterNodes:
         for machine in up:
             machine.catch_up()
         return max(up, key=lambda machine: machine.raft.applied).plane if up else Plane()
+
+    def last_seen_position(self) -> tuple[Term, Index]:
+        """Return the term and the commit index that are known even while all masters are down, or zeros."""
+        return 0, 0
 
     def transfer(self, to: NodeId) -> None:
         """Ask the leader to transfer its leadership."""

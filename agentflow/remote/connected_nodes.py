@@ -214,8 +214,7 @@ class ConnectedDeployment(ProcessDeployment):
 
     def follow(self) -> None:
         """Update the set of workers from the control plane."""
-        # Not `self.plane()`, which is empty while no master is reachable: the workers still exist then.
-        known = self._nodes.plane.workers.values()
+        known = self.plane().workers.values()
         workers = {each.id: each for each in known if each.alive or each.reason != REMOVED}
         before = self._nodes.workers
         if before.keys() != workers.keys() or any(before[each] is not workers[each] for each in workers):

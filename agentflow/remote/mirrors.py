@@ -28,7 +28,7 @@ from agentflow.core.raft import Entry, RaftMachine
 from agentflow.core.raft.report import copy_of
 from agentflow.errors import AgentflowError
 from agentflow.execution.telemetry.losses import Losses
-from agentflow.ids import Index, NodeId, RunId
+from agentflow.ids import Index, NodeId, RunId, Term
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.operations import (
     MasterReport,
@@ -116,6 +116,8 @@ class PlaneReplica:
         self.plane = Plane()
         self.plane.directing = False
         self.applied: Index = 0
+        self.term: Term = 0
+        """The highest term that a master has reported."""
 
     def install(self, image: bytes, index: Index) -> None:
         """Replace the plane with a snapshot taken at `index`."""
@@ -124,6 +126,7 @@ class PlaneReplica:
 
     def follow(self, master: MasterMirror) -> None:
         """Apply the entries that a master has applied and the replica has not."""
+        self.term = max(self.term, master.report.term)
         for entry in master.applied_after(self.applied):
             if entry.data and not entry.kind:
                 self.plane.apply(decode(entry.data))

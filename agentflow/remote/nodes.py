@@ -16,7 +16,7 @@ from agentflow.core.nodes.client import Client
 from agentflow.core.raft import ConfigChange, RaftConfig, Transfer
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import AgentflowError, Refused
-from agentflow.ids import NodeId
+from agentflow.ids import Index, NodeId, Term
 from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors, ask
 from agentflow.remote.operations import (
@@ -276,6 +276,10 @@ class ProcessHost(Host):
         self.processes.ask(node_id, request, callback)
         return self.requests.token()
 
+    def record_exit(self, node_id: NodeId) -> None:
+        """Add to the trace that a process has ended without this client's doing."""
+        self._record(node_id, "crash", "exit")
+
     def _record(self, node_id: NodeId, kind: str, reason: str = "") -> None:
         """Add a fault to the trace on behalf of the process, which cannot record it itself."""
         self.trace.append(self.driver.now, node_id, kind, type=reason)
@@ -317,9 +321,13 @@ class ProcessDeployment(Deployment):
         return self._merged.trace
 
     def plane(self) -> Plane:
-        """Return the replica of the control plane, or an empty plane if no master is reachable."""
-        is_reachable = any(self.master(node_id) is not None for node_id in self.master_ids)
-        return self.host.processes.plane if is_reachable else Plane()
+        """Return the replica of the control plane. Without a quorum it has the last state that was seen."""
+        return self.host.processes.plane
+
+    def last_seen_position(self) -> tuple[Term, Index]:
+        """Return the term and the commit index of the replica."""
+        replica = self.host.processes.mirrors.replica
+        return replica.term, replica.applied
 
     def _announce_masters(self, masters: tuple[NodeId, ...]) -> None:
         self.set_local_masters(masters)

@@ -108,7 +108,9 @@ def test_a_run_whose_masters_are_all_down_is_not_called_released_or_running(sim)
         sim.kill(master)
     assert live_data(RunScene(run))["took"] == "no available master has this run"
     assert "no available master has this run" in words_of(run.plot.view())
-    assert "unknown while all masters are down" in words_of(sim.plot.panel())
+    words = words_of(sim.plot.panel())
+    assert words.count("unknown while all masters are down") == 2, "the runs and the queue"
+    assert "0 log entries" not in words
 
 
 def test_the_quorum_is_lost_with_the_master_that_ends_the_majority():

@@ -99,6 +99,7 @@ class ClusterScene(Scene):
             "cut_off": status.cut_off,
             "term": status.term,
             "commit": status.commit,
+            "unknown": status.is_unknown,
             "quorum": _quorum_row(status),
             "last_seen": status.is_last_seen,
             "last_seen_at": _round(status.last_seen_at),
@@ -290,6 +291,7 @@ def _quorum_row(status: ClusterStatus) -> dict[str, Any]:
     quorum = status.quorum
     return {
         "text": quorum.text,
+        "is_met": quorum.is_met,
         "together": quorum.together,
         "needed": quorum.needed,
         "cut_off": status.cut_off_text,

@@ -24,7 +24,7 @@ from agentflow.notebook.live.tail import Tail, is_heartbeat
 from agentflow.notebook.pictures.theme import WORDS
 from agentflow.observe.status import RunSummary, WorkerStatus
 from agentflow.observe.status.details import mailboxes, waiting_in_cluster
-from agentflow.observe.status.statuses import LAST_SEEN, shared_memory_bytes
+from agentflow.observe.status.statuses import LAST_SEEN, UNKNOWN, shared_memory_bytes
 
 ROWS: Final = 60
 LINES: Final = 24
@@ -111,6 +111,8 @@ class QueueScene(TableScene):
 
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each priority, the most urgent first."""
+        if reading.status.is_unknown:
+            return UNKNOWN, ()
         found = waiting_in_cluster(reading.cluster).tasks
         rows = []
         for priority in sorted(TaskPriority, reverse=True):
@@ -131,9 +133,8 @@ class RunsScene(TableScene):
     def rows(self, reading: ClusterReading) -> tuple[str, Sequence[Sequence[Any]]]:
         """Return a row for each run."""
         found: Sequence[RunSummary] = reading.facts["runs"]
-        masters = reading.facts["masters"]
-        if not found and masters and all(master.state == "down" for master in masters):
-            return "unknown while all masters are down", ()
+        if reading.status.is_unknown:
+            return UNKNOWN, ()
         under_way = sum(run.state == "RUNNING" for run in found)
         text = f"{under_way:,} of {len(found):,} running" if found else "none yet"
         text += f", the newest {RUNS} shown" if len(found) > RUNS else ""

@@ -19,7 +19,7 @@ from agentflow.observe.status.slots import (
     worker_groups,
     worker_words,
 )
-from agentflow.observe.status.statuses import LAST_SEEN, shared_memory_bytes
+from agentflow.observe.status.statuses import LAST_SEEN, UNKNOWN, shared_memory_bytes
 from agentflow.observe.status.work import describe_unlisted, latest_groups
 
 WIDE: Final = 960.0
@@ -149,9 +149,12 @@ def _header(status: ClusterStatus, width: float) -> str:
     x += svg.measure(svg.fit(status.title, 200, 15), 16) + 22
     facts = [
         ("leader", status.leader or "none", "t b" if status.leader or status.closed else "bad b"),
-        ("term", f"{status.term:,}", "t b"),
-        ("commit", plural(status.commit, "log entry", "log entries"), "t b"),
     ]
+    if not status.is_unknown:
+        facts += [
+            ("term", f"{status.term:,}", "t b"),
+            ("commit", plural(status.commit, "log entry", "log entries"), "t b"),
+        ]
     for name, value, cls in facts:
         wide = svg.measure(name, 12) + 6 + svg.measure(svg.fit(value, 150, 12), 12.8) + 18
         if x + wide > width - 130:
@@ -180,8 +183,8 @@ def describe_no_runs(status: ClusterStatus) -> str:
     """Return what stands in place of an empty list of runs."""
     if status.closed:
         return "none"
-    if status.masters and all(each.state == "down" for each in status.masters):
-        return "unknown while all masters are down"
+    if status.is_unknown:
+        return UNKNOWN
     return "none yet: cluster.submit(flow)"
 
 

@@ -19,7 +19,7 @@ from agentflow._util.text import plural, seconds, shorten
 from agentflow.core.control.runs import StateCode
 from agentflow.notebook.pictures import svg
 from agentflow.observe.status import ClusterStatus, QueuePoint, RunSummary
-from agentflow.observe.status.statuses import Span
+from agentflow.observe.status.statuses import UNKNOWN, Span
 from agentflow.observe.status.work import PAUSE_SECS, group_key
 
 LAYERS: Final = (("low", "p1"), ("medium", "p2"), ("high", "p3"), ("urgent", "p4"))
@@ -273,6 +273,8 @@ def _merged(spans: Iterable[Span]) -> list[Span]:
 
 def _caption(status: ClusterStatus, empty_secs: float | None) -> str:
     waiting = status.waiting
+    if status.is_unknown:
+        return UNKNOWN
     if status.is_last_seen:
         return f"{waiting.depth:,} waiting when last seen"
     parts = [f"{waiting.depth:,} waiting"]

@@ -132,6 +132,9 @@ def parts_of(backend: BackendView) -> dict[str, Any]:
     )
     leading = [m for m in masters if m.role == "leader" and m.state == "up"]
     leader = max(leading, key=lambda m: m.term).id if leading else None
+    findings = () if backend.closed else diagnose_cluster(backend).findings
+    unanswered = {each.facts["node"] for each in findings if each.cause == "no_answer"}
+    seen_term, seen_commit = deployment.last_seen_position()
     return {
         "now": now,
         "leader": leader,
@@ -140,8 +143,11 @@ def parts_of(backend: BackendView) -> dict[str, Any]:
         "cuts": _cuts(backend, masters),
         "waiting": waiting,
         "runs": runs,
-        "alerts": _alerts(backend),
+        "alerts": _alerts(backend, findings),
         "last_seen_at": last_seen_at(backend),
+        "seen_term": seen_term,
+        "seen_commit": seen_commit,
+        "silent": tuple(each.id for each in masters if each.id in unanswered),
     }
 
 
@@ -198,11 +204,11 @@ def _priorities(run: RunState) -> tuple[int, ...]:
     return tuple(sorted(found))
 
 
-def _alerts(backend: BackendView) -> tuple[str, ...]:
+def _alerts(backend: BackendView, findings: Sequence[Finding]) -> tuple[str, ...]:
     """Return the cluster's problems, the most important first."""
     if backend.closed:
         return ()
-    found = tuple(each.said for each in diagnose_cluster(backend).findings if _is_problem(each))
+    found = tuple(each.said for each in findings if _is_problem(each))
     is_cut = not backend.network.describe().keys().isdisjoint(("partition", "cut", "isolated"))
     if is_cut and not any("heal()" in each for each in found):
         return (*found, "The network is partitioned; cluster.heal() reconnects it.")

@@ -26,6 +26,7 @@ WORDS: Final = {
 
 _CRASHES: Final = {
     "": "crashed",
+    "exit": "exited",
     "kill": "killed",
     "nemesis": "killed by a planned fault",
     "restart": "stopped to restart",

@@ -58,6 +58,8 @@ def describe_workers(workers: Sequence[WorkerStatus], *, is_last_seen: bool) -> 
     '1 of 2 up, 1 of 1 slots last seen in use'
     """
     whole = WorkerGroup("", workers)
+    if workers and not whole.up:
+        return f"0 of {len(workers)} up"
     use = "last seen in use" if is_last_seen else "in use"
     return f"{len(whole.up)} of {len(workers)} up, {whole.running:,} of {whole.slots:,} slots {use}"
 

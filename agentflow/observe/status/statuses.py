@@ -19,6 +19,8 @@ from agentflow.observe.tables.rows import state_of_run
 LAST_SEEN: Final = "no quorum, counts as last seen"
 """What a view adds to its counts while the masters cannot record that a call has ended."""
 
+UNKNOWN: Final = "unknown while all masters are down"
+
 
 class MasterStatus(msgspec.Struct, frozen=True):
     """A master's role and log, and the votes that it has received as a candidate.
@@ -154,6 +156,8 @@ class Quorum(msgspec.Struct, frozen=True):
     together: int
     needed: int
     masters: int
+    is_uncertain: bool = False
+    """Whether a majority depends on masters that do not respond."""
 
     @property
     def is_met(self) -> bool:
@@ -168,6 +172,8 @@ class Quorum(msgspec.Struct, frozen=True):
     @property
     def text(self) -> str:
         """Whether there is a quorum, and of how many masters."""
+        if self.is_uncertain:
+            return f"quorum unknown: {self.share}"
         return f"quorum {self.share}" if self.is_met else f"no quorum: {self.share}"
 
 
@@ -191,6 +197,17 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     milestones: tuple[Milestone, ...] = ()
     last_seen_at: float | None = None
     """When the quorum was lost; None while there is one."""
+    seen_term: int = 0
+    seen_commit: int = 0
+    """What a client of other processes remembers of the masters, also after they have gone down."""
+    silent: tuple[str, ...] = ()
+    """The masters whose processes exist but do not respond."""
+
+    @property
+    def is_unknown(self) -> bool:
+        """Whether all masters are down and nothing is remembered of them, so that no count is known."""
+        are_down = bool(self.masters) and all(each.state == "down" for each in self.masters)
+        return are_down and not self.seen_commit
 
     @property
     def is_last_seen(self) -> bool:
@@ -204,18 +221,24 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     @property
     def quorum(self) -> Quorum:
-        """The masters that can reach one another."""
-        return quorum_of(self.masters, self.cuts)
+        """The masters that respond and can reach one another."""
+        assumed = quorum_of(self.masters, self.cuts)
+        responding = [
+            MasterStatus(each.id, "paused") if each.id in self.silent else each for each in self.masters
+        ]
+        seen = quorum_of(responding, self.cuts)
+        # A master that does not answer this client may only be busy.
+        return msgspec.structs.replace(seen, is_uncertain=assumed.is_met and not seen.is_met)
 
     @property
     def term(self) -> int:
         """The highest term of any master."""
-        return max((master.term for master in self.masters), default=0)
+        return max([self.seen_term, *(master.term for master in self.masters)])
 
     @property
     def commit(self) -> int:
         """The highest commit index of any master."""
-        return max((master.commit for master in self.masters), default=0)
+        return max([self.seen_commit, *(master.commit for master in self.masters)])
 
     @property
     def up(self) -> int:
@@ -234,10 +257,13 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
     @property
     def cut_off_text(self) -> str:
-        """The names or the number of the masters that are cut off; empty if there are none."""
-        apart = self.cut_off
-        names = str(len(apart)) if len(apart) > 2 else " and ".join(apart)
-        return names and f"{names} cut off"
+        """The names or the number of the masters that are cut off or silent; empty if there are none."""
+        troubles = {"cut off": self.cut_off, "not responding": self.silent}
+        return ", ".join(
+            f"{len(names) if len(names) > 2 else ' and '.join(names)} {trouble}"
+            for trouble, names in troubles.items()
+            if names
+        )
 
 
 def quorum_of(masters: Sequence[MasterStatus], cuts: Sequence[tuple[str, str]]) -> Quorum:

@@ -68,6 +68,8 @@ class HomeNodes(RemoteNodes):
         self.settings = settings
         self._launchers: list[subprocess.Popen[bytes]] = []
         self._asked_to_stop: set[NodeId] = set()
+        self._exited: dict[NodeId, int] = {}
+        """The `life` of each node's last process that `new_exits` has returned."""
         self._log_sizes: dict[NodeId, int] = {}
         """The size of each node's log when this client last started it."""
         self.is_gone = False
@@ -124,6 +126,17 @@ class HomeNodes(RemoteNodes):
             return True
         return any(peer.id == node_id for peer in self.links.peers()) and is_out_of_files()
 
+    def new_exits(self) -> list[NodeId]:
+        """Return the nodes that have ended since the last call, unless this client ended them."""
+        # `kill` forgets a node's report.
+        ended = {
+            node_id: report.life
+            for node_id, report in self.reports().items()
+            if self._exited.get(node_id) != report.life and not self._is_alive(node_id)
+        }
+        self._exited |= ended
+        return [node_id for node_id in ended if node_id not in self._asked_to_stop]
+
     def machine(self, node_id: NodeId) -> Machine | None:
         """Return the mirror of a master that is not down; workers have none."""
         return self.mirrors.master(node_id) if not self.is_gone and self._is_alive(node_id) else None
@@ -173,6 +186,7 @@ class HomeNodes(RemoteNodes):
         self.home.check_local()
         self.home.upgrade()
         for node_id in nodes:
+            self._asked_to_stop.discard(node_id)
             self._certify(node_id)
             self._log_sizes[node_id] = self._log_bytes(node_id)
             self.mirrors.forget(node_id)

@@ -172,6 +172,9 @@ class HomeSite(Site):
 
     async def refresh(self, refresh_mirrors: Callable[[], Coroutine[Any, Any, None]]) -> None:  # noqa: D102
         self.deployment.follow()
+        # Otherwise a leader would seem to lead until its successor is elected, however long the home is stopped.
+        for node_id in self.nodes.new_exits():
+            self._backend.host.record_exit(node_id)
         await refresh_mirrors()
 
     def prepare_calls(self, table: CallTable) -> None:  # noqa: D102
