@@ -281,16 +281,16 @@ export function elections(data, width, open) {
 export function header(state, extra) {
   const data = state.data;
   if (state.stale) return h("div", { key: "head", class: "af-head" }, h("strong", null, data.title), extra);
-  const { text, needed, cut_off: apart } = data.quorum;
+  const { text, needed, is_met: isMet, cut_off: apart } = data.quorum;
   const quorumHint = `A quorum is a majority of the masters, here ${needed}, that must reach one another to elect a leader or commit an entry.`;
   return h("div", { key: "head", class: "af-head" },
     h("strong", null, data.title),
     h("span", explained("The leader is the master that orders all commands and assigns the tasks."), "leader ", h("b", { "data-testid": "af-leader", class: data.leader || data.closed ? "" : "af-bad" }, data.leader || "none")),
-    h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(data.term))),
-    h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
+    !data.unknown && h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(data.term))),
+    !data.unknown && h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
       "commit ", h("b", null, count(data.commit)), data.commit === 1 ? " log entry" : " log entries"),
-    data.masters.length && !data.closed ? h("span", { class: data.last_seen ? "af-bad" : "af-good", "data-testid": "af-quorum", ...explained(quorumHint) },
-      `${data.last_seen ? "✕" : "●"} ${text}`, apart ? h("span", { key: "cut", class: "af-bad" }, `, ${apart}`) : `, ${needed} needed`) : null,
+    data.masters.length && !data.closed ? h("span", { class: isMet ? "af-good" : "af-bad", "data-testid": "af-quorum", ...explained(quorumHint) },
+      `${isMet ? "●" : "✕"} ${text}`, apart ? h("span", { key: "cut", class: "af-bad" }, `, ${apart}`) : `, ${needed} needed`) : null,
     data.closed ? h("span", { class: "af-soft" }, "closed") : null,
     h("span", { class: "af-push" }), extra);
 }
