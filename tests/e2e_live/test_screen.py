@@ -113,3 +113,15 @@ def test_selected_output_stays_selected_while_the_task_prints(sheet):
         assert book.page.evaluate("getSelection().toString()") == "first"
     book.page.evaluate("getSelection().removeAllRanges()")
     expect(output).to_contain_text("last")
+
+
+@pytest.mark.parametrize("lines", [22, 45], ids=["next cell in sight", "next cell below the window"])
+def test_shift_enter_leaves_the_whole_ring_in_sight(sheet, lines):
+    tall = "# a line\n" * lines
+    make = "import agentflow as af\ncluster = af.Cluster(masters=3, workers=4)\ncluster"
+    book = sheet(tall + make, "pass", tall, tall, height=720)
+    book.page.locator(".jp-Cell .jp-InputPrompt").first.click(position={"x": 5, "y": 5})
+    book.page.keyboard.press("Shift+Enter")
+    expect(book.page.locator(".af-ringsvg")).to_be_attached()
+    expect(book.page.locator(".af-ringsvg")).to_be_in_viewport(ratio=0.99, timeout=10_000)
+    expect(book.at("af-leader")).to_be_in_viewport()

@@ -39,6 +39,7 @@ function markerClass() {
     picture.style.display = "none";
     const widget = view.luminoWidget;
     if (host.isConnected) widget.constructor.attach(widget, host);
+    revealWhenDrawn(host);
     unmountIfGone(picture);
   }
 
@@ -74,6 +75,24 @@ function markerClass() {
       setTimeout(() => reportIfCleared(this.picture, this.dataset), CLEARED_MS);
     }
   };
+}
+
+/**
+ * Scroll to a view whose cell was run with Shift+Enter. JupyterLab has scrolled to the next cell by then, which
+ * leaves only an edge of the view in sight. A user who types, or has moved on, is not disturbed.
+ */
+function revealWhenDrawn(host) {
+  const observer = new ResizeObserver(() => {
+    if (!host.querySelector(".af-live>*")) return;
+    observer.disconnect();
+    const next = host.closest(".jp-mod-commandMode .jp-Cell")?.nextElementSibling;
+    const frame = host.closest(".jp-WindowedPanel-outer")?.getBoundingClientRect();
+    if (!frame || !next?.classList.contains("jp-mod-active")) return;
+    const { top, bottom } = host.getBoundingClientRect();
+    const isPartlySeen = bottom > frame.top && top < frame.bottom;
+    if (isPartlySeen) host.scrollIntoView({ block: top < frame.top ? "start" : "nearest" });
+  });
+  observer.observe(host);
 }
 
 /**
