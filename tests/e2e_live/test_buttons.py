@@ -1,11 +1,10 @@
 """A button does what it says, once, and only while it can."""
 
 import pytest
+from clicks import click_twice
 from playwright.sync_api import expect
 
 pytestmark = pytest.mark.slow
-
-SECOND_CLICK_MS = 450
 
 WAITING = """import agentflow as af
 cluster = af.Cluster(masters=5, workers=2, config=af.RaftConfig.fast())
@@ -28,34 +27,16 @@ run.cancel()
 run.wait()"""
 
 
-def click_twice(page, button):
-    """Click a button, and then whatever has taken its place."""
-    expect(button).to_be_enabled()
-    button.hover()
-    box = button.bounding_box()
-    # The times are given, because a loaded machine would stretch the interval.
-    session, began = page.context.new_cdp_session(page), page.evaluate("Date.now()")
-    place = {
-        "x": box["x"] + box["width"] / 2,
-        "y": box["y"] + box["height"] / 2,
-        "button": "left",
-        "clickCount": 1,
-    }
-    for delay_ms in (0, SECOND_CLICK_MS):
-        page.wait_for_timeout(delay_ms)
-        for kind in ("mousePressed", "mouseReleased"):
-            session.send(
-                "Input.dispatchMouseEvent", {"type": kind, "timestamp": (began + delay_ms) / 1000, **place}
-            )
-    session.detach()
-
-
 def test_a_second_click_neither_acts_on_the_next_thing_nor_undoes_the_first(sheet):
     book = sheet(WAITING, height=900)
     book.run()
     page = book.page
-    button = lambda name: page.get_by_role("button", name=name, exact=True)
+
+    def button(name):
+        return page.get_by_role("button", name=name, exact=True)
+
     click_twice(page, page.get_by_test_id("af-run-row").get_by_role("button", name="cancel").first)
+    expect(book.at("af-cluster")).to_contain_text("1 cancelled")
     click_twice(page, button("kill worker-1"))
     expect(button("restart worker-1")).to_be_visible()
     click_twice(page, button("kill leader"))
@@ -100,3 +81,18 @@ def test_a_finished_run_loses_its_buttons_when_they_can_do_nothing(sheet, end):
         book.evaluate("() => window.jupyterapp.shell.currentWidget.sessionContext.restartKernel()")
     expect(buttons).to_have_count(0, timeout=20_000)
     expect(book.at("af-run")).to_contain_text("10 failed")
+
+
+def test_the_player_steps_at_every_click(sheet):
+    book = sheet("import agentflow as af\nsim = af.Simulation(masters=3, seed=1)\nsim.run_for(5).watch()")
+    book.run()
+    book.at("af-kill").click()
+    expect(book.at("af-kill")).to_contain_text("restart")
+    book.execute("steps = []; sim.watch().on_msg(lambda _, said, __: steps.append(said.get('do')))")
+    click_twice(book.page, book.at("af-step"))
+    click_twice(book.page, book.at("af-kill"))
+    expect(book.at("af-line")).to_contain_text("restart")
+    assert (
+        book.execute("print(*filter({'step', 'kill', 'restart'}.__contains__, steps))")
+        == "step step restart\n"
+    )

@@ -5,6 +5,7 @@ import time
 from contextlib import closing
 
 import pytest
+from clicks import click_twice
 from playwright.sync_api import expect
 
 import agentflow as af
@@ -155,3 +156,15 @@ def test_a_read_only_page_opens_conversations_and_the_runs_of_a_row_but_steers_n
         expect(page.get_by_label(re.compile("^(priority of|drain|cancel) "))).to_have_count(0)
         page.locator(".af-members").get_by_role("link", name=runs[1].id).click()
         expect(page.get_by_test_id("af-run")).to_contain_text("run-2, 1 task")
+
+
+def test_a_double_click_on_the_page_cancels_one_run(visit):
+    with closing(af.Cluster(masters=1, workers=1)) as cluster:
+        runs = [cluster.submit(function, group="gpu") for function in (int, str, list)]
+        page = visit(cluster.serve(0, control=True).url)
+        cancel = page.get_by_test_id("af-run-row").get_by_role("button", name="cancel")
+        expect(cancel).to_have_count(3)
+        click_twice(page, cancel.first)
+        page.get_by_role("button", name="check", exact=True).click()
+        expect(page.get_by_test_id("af-line")).to_have_text("cluster.check()")
+        assert sum(run.done for run in runs) == 1

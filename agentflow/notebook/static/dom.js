@@ -163,7 +163,7 @@ export function caption(title, sub, titleProps) {
 
 /** Draw a button. `hints.js` shows its `hint`. With `acts`, it changes the cluster, and ignores a second click. */
 export function button(label, { acts, ...props }, hint) {
-  const guard = acts ? { onClick: (event) => actOnce(event, props.onClick), ref: showPause } : {};
+  const guard = acts ? { "data-acts": true, onClick: (event) => actOnce(event, props.onClick), ref: showPause } : {};
   return h("button", { type: "button", class: "af-button", "aria-description": hint || null, ...props, ...guard }, label);
 }
 
@@ -178,7 +178,7 @@ function actOnce(event, act) {
   // The time of the input, since a busy page handles it late. The document has it because each widget has its own module.
   const isSecond = event.timeStamp < document.afPausedUntil;
   document.afPausedUntil = event.timeStamp + CLICK_PAUSE_MS;
-  showPause(event.currentTarget);
+  event.currentTarget.closest(".af-live").querySelectorAll("[data-acts]").forEach(showPause);
   if (!isSecond) act(event);
 }
 

@@ -27,7 +27,7 @@ def test_a_stopped_home_shows_its_last_numbers_and_then_the_outage(tmp_path):
         owner.map(abs, range(48), group="gpu")
         with af.Cluster(home=ObservedFolder(tmp_path)) as viewer:
             try:
-                with pytest.raises(af.NoSuchTask, match="this cluster has run-1, run-2$"):
+                with pytest.raises(af.NoSuchTask, match=r"this cluster has run-1, run-2$"):
                     viewer.attach("run-9")
                 run = viewer.attach("run-2")
                 before, age_s = snapshot(PanelScene(viewer)), snapshot(RunScene(run))["now"]
