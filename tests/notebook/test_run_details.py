@@ -164,7 +164,7 @@ def test_retrying_one_task_also_retries_what_it_held_up(sim, monkeypatch):
     monkeypatch.setitem(RATES, "usd", 1.0)
     scene = RunScene(run)
     action = scene.action("retry", {"task": 0})
-    assert (action.line, action.changes) == ("run.retry(tasks=['usd', 'show usd'])", True)
+    assert (action.line, action.changes) == ("cluster.runs['run-1'].retry(tasks=['usd', 'show usd'])", True)
     action.call()
     assert run.result("show usd") == "1.0"
     run.wait()
