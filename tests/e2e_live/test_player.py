@@ -43,6 +43,7 @@ def test_a_story_is_told_and_an_election_fills_the_picture(sheet, pictures):
     book.page.keyboard.press("s")
     expect(line).to_have_text("sim.kill('master-1')")
     expect(player.get_by_test_id("af-kill")).to_have_text("restart master-1")
+    expect(player.get_by_test_id("af-kill")).to_be_enabled()
     book.page.keyboard.press("s")
     expect(line).to_have_text("sim.restart('master-1')")
     assert cells.count() == count
