@@ -25,7 +25,9 @@ def test_the_panel_keeps_the_focus_when_its_button_is_disabled_or_removed(sheet)
     panel = book.at("af-cluster")
 
     def press(name):
-        panel.get_by_role("button", name=name, exact=True).press("Enter")
+        button = panel.get_by_role("button", name=name, exact=True)
+        expect(button).to_be_enabled()
+        button.press("Enter")
         expect(panel).to_be_focused()
 
     expect(panel).to_contain_text("8 running")
