@@ -287,16 +287,16 @@ export function elections(data, width, open) {
 export function header(state, extra) {
   const data = state.data;
   if (state.stale) return h("div", { key: "head", class: "af-head" }, h("strong", null, data.title), extra);
-  const { text, needed, cut_off: apart } = data.quorum;
+  const { text, needed, is_met: isMet, cut_off: apart } = data.quorum;
   const quorumHint = `A quorum is a majority of the masters, here ${needed}, that must reach one another to elect a leader or commit an entry.`;
   return h("div", { key: "head", class: "af-head" },
     h("strong", null, data.title),
     h("span", explained("The leader is the master that orders all commands and assigns the tasks."), "leader ", h("b", { "data-testid": "af-leader", class: data.leader || data.closed ? "" : "af-bad" }, data.leader || "none")),
-    h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(data.term))),
-    h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
+    !data.unknown && h("span", explained("The term is a number that rises with each election, and each term has at most one leader."), "term ", h("b", null, count(data.term))),
+    !data.unknown && h("span", explained("This many entries of the log are committed: a majority of the masters has them, and every later leader will."),
       "commit ", h("b", null, count(data.commit)), data.commit === 1 ? " log entry" : " log entries"),
-    data.masters.length && !data.closed ? h("span", { class: data.last_seen ? "af-bad" : "af-good", "data-testid": "af-quorum", ...explained(quorumHint) },
-      `${data.last_seen ? "✕" : "●"} ${text}`, apart ? h("span", { key: "cut", class: "af-bad" }, `, ${apart}`) : `, ${needed} needed`) : null,
+    data.masters.length && !data.closed ? h("span", { class: isMet ? "af-good" : "af-bad", "data-testid": "af-quorum", ...explained(quorumHint) },
+      `${isMet ? "●" : "✕"} ${text}`, apart ? h("span", { key: "cut", class: "af-bad" }, `, ${apart}`) : `, ${needed} needed`) : null,
     data.closed ? h("span", { class: "af-soft" }, "closed") : null,
     h("span", { class: "af-push" }), extra);
 }
@@ -319,7 +319,7 @@ export function controls(state, ui, act, legend) {
   // A button acts on those of the selected nodes that it applies to, and is left out if there are none.
   const offer = (name, states, hint, props) => {
     const nodes = data.masters.filter((each) => ui.picked.has(each.id) && states.includes(each.state));
-    return nodes.length ? button(name, { key: name, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }, hint) : null;
+    return nodes.length ? button(name, { key: name, acts: true, ...props, onClick: () => nodes.forEach((each) => act(name, { node: each.id })) }, hint) : null;
   };
   const cutsAround = data.cuts.filter(([a, b]) => picked.includes(a) !== picked.includes(b)).length;
   const reachesOthers = cutsAround < picked.length * (known.size - picked.length);
@@ -330,7 +330,7 @@ export function controls(state, ui, act, legend) {
     offer("restart", ["down"], "Start the selected nodes again from their disks.", { "data-testid": "af-kill" }),
     offer("pause", ["up", "starting"], "Freeze the selected nodes, which keep their memory."),
     offer("resume", ["paused"], "Let the selected nodes continue."),
-    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", onClick: () => act("transfer", { node: one.id }) }, "Ask the leader to hand over to this master.") : null,
-    reachesOthers ? button("cut off", { key: "cut", onClick: () => act("partition", { side: picked }) }, "Partition these nodes from the others.") : null,
+    one && one.role && one.id !== data.leader && one.state === "up" ? button("make leader", { key: "lead", acts: true, onClick: () => act("transfer", { node: one.id }) }, "Ask the leader to hand over to this master.") : null,
+    reachesOthers ? button("cut off", { key: "cut", acts: true, onClick: () => act("partition", { side: picked }) }, "Partition these nodes from the others.") : null,
     button("✕", { key: "none", "aria-label": "clear selection", onClick: () => { ui.picked.clear(); state.paint(); } }, "Clear the selection."));
 }

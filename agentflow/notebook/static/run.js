@@ -9,7 +9,7 @@ import { followValues, onValues } from "./values.js";
 import { checkButton, checkPart, onCheck } from "./check.js";
 import { graphPart, keepGraph } from "./graph.js";
 import { ganttPart } from "./gantt.js";
-import { failuresPart } from "./failures.js";
+import { failuresLink, failuresPart } from "./failures.js";
 import { boxList, newTables, onTable, tablesPart } from "./runtables.js";
 import { followSelection, onFound, onRelated, searchField } from "./selection.js";
 
@@ -48,9 +48,10 @@ function keep(state) {
 // --- the whole view -------------------------------------------------------------------------------------------------
 
 /** Say that a finished run has failed or cancelled tasks: "100 %" would read as success. */
-function outcome({ done, counts, failed }, size) {
+function outcome(state, size) {
+  const { done, counts, failed } = state.data;
   const share = (number) => (number < size ? `${count(number)} ` : size > 1 ? "all " : "");
-  if (done && failed) return h("b", { class: "af-bad" }, `✗ ${share(failed)}failed`);
+  if (done && failed) return failuresLink(state, h("b", { class: "af-bad" }, `✗ ${share(failed)}failed`), undefined, "af-outcome");
   return done && counts[6] ? h("b", null, `⊘ ${share(counts[6])}cancelled`) : null;
 }
 
@@ -70,7 +71,7 @@ function draw(state) {
   ui.progress = new Map(data.running.map(([task, , , , progress]) => [task, progress]));
   // The task that reported 100 % has not ended yet, and neither has the run.
   const partial = Math.min(data.partial, Math.max(0, size * 0.999 - settled));
-  const free = !data.frozen && !data.done && !state.stale && !state.page.readonly;
+  const free = !data.frozen && !data.done && state.canAct;
   const left = data.to_go && !state.stale ? `, ${data.to_go}` : "";
   const words = state.stale && !data.done ? "last seen after" : data.took;
   const took = data.timed ? `${words} ${seconds(data.now)}${left}` : data.took;
@@ -81,15 +82,15 @@ function draw(state) {
   followValues(state, states);
   drawView(state, [
     h("div", { key: "head", class: "af-head" }, h("strong", null, state.fixed.name), h("span", null, `${state.fixed.id}, ${many(size, "task")}`),
-      h("span", { "data-testid": "af-progress" }, outcome(data, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
-      // Not at the right end, where the second click of a double click would hit "cancel".
+      h("span", { "data-testid": "af-progress" }, outcome(state, size) || h("b", null, `${size ? Math.floor((100 * (settled + partial)) / size) : 100} %`)),
       data.failed ? retryButton(state, "retry failed tasks") : null,
+      data.counts[6] ? retryButton(state, `run ${many(data.counts[6], "cancelled task")}`, {}, "retry cancelled") : null,
       checkButton(state),
       data.provenance ? h("span", { key: "provenance", "data-testid": "af-provenance" }, data.provenance) : null,
       trouble && !state.stale ? h("span", { key: "lead", class: "af-bad" }, `✕ ${trouble}`) : null,
       h("span", { class: "af-push" }), h("span", { key: "took" }, took),
       size > 1 ? searchField(state) : null,
-      free ? button("cancel", { key: "cancel", onClick: () => state.do("cancel") }) : null),
+      free ? button("cancel", { key: "cancel", acts: true, onClick: () => state.do("cancel") }) : null),
     h("div", { key: "bar", class: "af-part af-pad" }, bar(data.counts, { partial, failedBefore: data.failed_before, isStale: state.stale || data.last_seen, beside: notices(state) }),
       data.verdict ? h("div", { key: "verdict", class: "af-run-verdict", "data-testid": "af-run-verdict" }, data.verdict) : null),
     data.stale_results ? staleResults(state, data.stale_results) : null,
@@ -106,14 +107,14 @@ function draw(state) {
 
 export default {
   render({ model, el }) {
-    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, task: null, answer: null, span: null, check: null, tables: newTables() };
+    const ui = { rows: [], boxes: [], boxOf: [], graph: null, list: null, failures: null, task: null, answer: null, span: null, check: null, tables: newTables() };
     return view(model, el, {
       name: "run",
       draw,
       keep: (state) => {
         state.ui = ui;
         state.taken = (data) => take(state, data.from, data.rows);
-        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onRelated(ui, reply); onFound(state, reply); onCheck(state, reply); };
+        state.answered = (reply) => { onExplanation(ui, reply); onOutput(state, reply); onValues(state, reply); onTable(ui.tables, reply); onTable(ui.list, reply); onTable(ui.failures, reply); onRelated(ui, reply); onFound(state, reply); onCheck(state, reply); };
         keep(state);
       },
       history: (state, data) => {

@@ -14,7 +14,6 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
-from agentflow._util.text import shorten
 from agentflow.backends.run_duration import pauses_of
 from agentflow.backends.started import Started
 from agentflow.cluster.runs.run import cluster_of, progress_of
@@ -22,8 +21,10 @@ from agentflow.core.control.commands import AttemptState
 from agentflow.core.control.runs import AttemptRow, StateCode
 from agentflow.core.task_ids import ParsedId, item_id
 from agentflow.errors import InvalidConfig, NoSuchTask
+from agentflow.introspection.cells import variable_of
 from agentflow.notebook.live.runs import task_card
 from agentflow.notebook.live.runs.check_button import CheckButton
+from agentflow.notebook.live.runs.retries import Retry, retry_of_state, retry_of_task
 from agentflow.notebook.live.runs.run_analysis import SHARE, RunAnalysis
 from agentflow.notebook.live.runs.task_graph import RunGraph
 from agentflow.notebook.live.runs.task_table import task_table
@@ -37,6 +38,7 @@ from agentflow.notebook.pictures.theme import FUNCTION_INK
 from agentflow.observe.status import AttemptStatus, RunStatus
 from agentflow.observe.status.clusters import last_seen_at
 from agentflow.observe.status.descriptions import Descriptions
+from agentflow.observe.status.failures import tasks_failed_like
 from agentflow.observe.status.milestones import Milestone, during, outside, until
 from agentflow.observe.status.provenance import provenance, read_cache_hits
 from agentflow.observe.status.run_time.standstill import allows_estimate, standstill_of
@@ -70,9 +72,6 @@ RELAYOUT_SECS: Final = 2.0
 PROGRESS_SECS: Final = 0.25
 """The minimum interval between readings of the progress that running tasks report."""
 
-LINE_CHARS: Final = 300
-"""The maximum length of the line of Python that the view shows."""
-
 
 class RunReading(msgspec.Struct):
     """The state of a run, read in one iteration of the loop."""
@@ -96,7 +95,6 @@ class RunScene(Scene):
 
     module: ClassVar[str] = "run.js"
     label: ClassVar[str] = "run"
-    variable: ClassVar[str] = "run"
 
     def __init__(self, subject: Any) -> None:
         super().__init__(subject)
@@ -120,6 +118,12 @@ class RunScene(Scene):
         self._context = contextvars.copy_context()
         """Makes the warnings of a retry appear under the cell that opened the view. A click belongs to no cell."""
         self._check = CheckButton(self._context)
+
+    @property
+    def variable_name(self) -> str:
+        """The run's variable or, if it has none, its place in the cluster. `run` may well name another run."""
+        run = self.subject
+        return variable_of(run) or f"{variable_of(cluster_of(run), 'cluster')}.runs[{run.id!r}]"
 
     @property
     def cluster(self) -> Any:
@@ -401,21 +405,17 @@ class RunScene(Scene):
     def action(self, name: str, given: Mapping[str, Any]) -> Action:
         """Explain a task, read its output, list the tasks, or cancel, retry or check the run."""
         run = self.subject
-        variable = self.variable_name
+        progress, variable = progress_of(run), self.variable_name
         if name == "cancel":
             return Action(f"{variable}.cancel()", run.cancel)
+        if name == "retry" and "task" in given:
+            return self._retrying(run, retry_of_task(progress, variable, _position(run, given)))
         if name == "retry":
-            tasks = _with_skipped(run, _position(run, given)) if "task" in given else None
-            line = f"{variable}.retry({'' if tasks is None else f'tasks={tasks!r}'})"
-            return Action(
-                shorten(line, LINE_CHARS, keep_end=True),
-                lambda: self._context.copy().run(run.retry, tasks=tasks),
-            )
+            return self._retrying(run, retry_of_state(progress, variable, StateCode.FAILED))
+        if name == "retry cancelled":
+            return self._retrying(run, retry_of_state(progress, variable, StateCode.CANCELLED))
         if name == "recompute":
-            return Action(
-                recomputing_line(progress_of(run), variable),
-                lambda: self._context.copy().run(run.retry, tasks=stale_ids(progress_of(run))),
-            )
+            return self._retrying(run, Retry(stale_ids(progress), recomputing_line(progress, variable)))
         if name in CheckButton.ACTIONS and self.is_in_notebook:
             return self._check.action(name, run, variable)
         if name == "related":
@@ -433,7 +433,7 @@ class RunScene(Scene):
             line = f"{variable}.result({run.tasks[task]!r})"
             return Action(
                 line,
-                lambda: self._values.read(progress_of(run), task, is_allowed=self.shows_values),
+                lambda: self._values.read(progress, task, is_allowed=self.shows_values),
                 changes=False,
             )
         if name != "explain":
@@ -441,16 +441,29 @@ class RunScene(Scene):
         at, needs = _position(run, given), self._analysis.needs
         return Action(
             f"{variable}.explain({run.tasks[at]!r})",
-            lambda: task_card.explanation(run, at, needs[at] if at < len(needs) else ()),
+            lambda: task_card.explanation(run, variable, at, needs[at] if at < len(needs) else ()),
             changes=False,
         )
+
+    def _retrying(self, run: Any, retry: Retry) -> Action:
+        return Action(retry.line, lambda: self._context.copy().run(run.retry, tasks=retry.tasks))
 
     def _task_table(self, run: Any, given: Mapping[str, Any]) -> dict[str, Any]:
         seen, progress = self._seen, progress_of(run)
         states = bytes(progress.states) if seen is None or run.done else seen.states
         span = (0.0, 0.0) if seen is None else (seen.submitted, seen.last_seen_at or seen.now)
-        box = self._graph.box_of(_position(run, given)) if "task" in given else None
-        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), box)
+        chosen = self._listed_tasks(run, given)
+        return task_table(progress.ids, states, self._analysis, span, given, self._describer(run), chosen)
+
+    def _listed_tasks(self, run: Any, given: Mapping[str, Any]) -> Sequence[int] | None:
+        """Return the tasks of a list: a task's box, the failures with a task's cause, or all failures. None means all."""
+        kind = given.get("list")
+        if kind == "box":
+            return self._graph.box_of(_position(run, given))
+        if kind == "failures":
+            reports = {task: failure.report for task, failure in progress_of(run).failures.items()}
+            return tasks_failed_like(reports, _position(run, given)) if "task" in given else list(reports)
+        return None
 
     def _search(self, run: Any, text: str) -> dict[str, Any]:
         describe, wanted = self._describer(run), text.lower()
@@ -472,13 +485,6 @@ def _position(run: Any, given: Mapping[str, Any]) -> int:
 def _without_calls(causes: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Remove the arguments from the examples of failures."""
     return [{**each, "examples": [[task, "", text] for task, _, text in each["examples"]]} for each in causes]
-
-
-def _with_skipped(run: Any, at: int) -> list[str]:
-    """Return the ids of a failed task and of the tasks that were skipped because of it."""
-    progress = progress_of(run)
-    skipped = sorted(task for task, root in list(progress.roots.items()) if root == at)
-    return [progress.ids[task] for task in (at, *skipped)]
 
 
 def _milestone_label(each: Milestone, end: float) -> str:
