@@ -485,9 +485,15 @@ def failed(snapshot: ClusterSnapshot, run: RunState, task: int) -> Finding:
     before = f" Earlier errors: {with_full_stop('; '.join(earlier[:4]))}" if earlier else ""
     return Finding(
         "failed",
-        f"{failure}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again.",
+        f"{failure}{before} run.rerun({name!r}, debug=True) calls it in this process; run.retry() tries again{_with_cancelled(run)}.",
         facts,
     )
+
+
+def _with_cancelled(run: RunState) -> str:
+    """Return what else a retry runs. The user may have cancelled those calls because they cost money."""
+    count = run.counts[StateCode.CANCELLED]
+    return f", and also runs {plural(count, 'cancelled task')}" if count else ""
 
 
 def cancelled(run: RunState, task: int) -> Finding:
@@ -531,7 +537,7 @@ def skipped(run: RunState, task: int) -> Finding:
     text = f" with {format_error(error)}" if error is not None else ""
     return Finding(
         "upstream_failed",
-        f"{name!r} never ran, because {first!r} {with_full_stop('failed' + text)} run.retry() tries again from there.",
+        f"{name!r} never ran, because {first!r} {with_full_stop('failed' + text)} run.retry() tries again from there{_with_cancelled(run)}.",
         {**facts, "error": None if error is None else error.type},
     )
 

@@ -379,6 +379,17 @@ def test_a_task_in_back_off_says_until_when_and_why(sim):
     return said
 
 
+def test_the_advice_to_retry_says_that_it_also_runs_the_cancelled_tasks(sim):
+    flow = af.Workflow()
+    flow.add(int, "one", id="bad")
+    flow.map(abs, range(3), duration=100)
+    run = sim.submit(flow)
+    sim.run_for(10)
+    assert run.explain("bad").endswith("run.retry() tries again.")
+    run.cancel()
+    assert run.explain("bad").endswith("run.retry() tries again, and also runs 3 cancelled tasks.")
+
+
 @shows("halving")
 def test_a_row_that_is_aside_waits_for_its_batch_to_be_halved(sim):
     run = sim.map(boom, range(16), batch_size=8, duration=10)
