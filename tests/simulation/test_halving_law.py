@@ -129,9 +129,10 @@ def stream(service, count, slots, **options):
 
 
 @pytest.mark.parametrize("slots", [1, 4])
-def test_the_runs_of_imap_share_the_bound(slots):
+@pytest.mark.parametrize("buffersize", [32, None])
+def test_the_runs_of_imap_share_the_bound(slots, buffersize):
     service = Service(set(), [range(1, 10**6)], unknown_error)
-    stream(service, 40 * 32, slots, batch_size=32)
+    stream(service, 40 * 32, slots, batch_size=32, buffersize=buffersize)
     assert len(service.log) <= 40 + STATED_BOUND + 40
 
 
@@ -153,3 +154,14 @@ def test_a_flagged_batch_waits_for_the_batches_whose_inputs_are_still_computed()
     )
     results = af.Simulation(masters=1, workers=1, seed=1).submit(flow).result(rows)
     assert [row for row in range(32) if results[row] != -row] == [3]
+
+
+def test_imap_remembers_a_success_after_its_run_was_released():
+    results = stream(Service({67}, [], None, forbidden), 96, 4, batch_size=16, buffersize=16)
+    assert [row for row in range(96) if results[row] != -row] == [67]
+
+
+def test_a_retry_halves_a_403_although_every_batch_had_one():
+    run = submit(Service({3, 20}, [], None, forbidden), 32, slots=4, batch_size=16)
+    assert run.counts["FAILED"] == 32
+    assert run.retry().wait().counts["FAILED"] == 2

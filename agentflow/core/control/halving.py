@@ -38,6 +38,9 @@ CANDIDATES: Final = 256
 LARGE_HALVES: Final = 6
 """So many of the calls that were kept go to the largest batches."""
 
+MAX_JOBS: Final = 64
+"""Nothing tells the masters that a job has ended, so they keep the streaks of so many that were active last."""
+
 _FAILURES: Final = (AttemptState.FAILED, AttemptState.TIMED_OUT, AttemptState.LOST)
 
 
@@ -63,14 +66,12 @@ def begin_again(tables: Tables, run: RunState) -> None:
 
 def hand_over(tables: Tables, run: RunState) -> None:
     """Keep what a run has added to the streak of its job, because it is about to be forgotten."""
-    runs = _runs_of_job(tables, run)
-    streak = _halving_of(runs[0], 0).streak  # such a run has one function
-    if run.halvings.get(0, Halving()).attempts_seen:
-        _read_history(run, 0, streak)
-    elif run.counts[StateCode.COMPLETED]:  # nothing was halved meanwhile, so the history need not be read
-        streak = _halving_of(runs[0], 0).streak = Streak(has_succeeded=True)
-    if runs[0] is run and len(runs) > 1:
-        _halving_of(runs[1], 0).streak = streak
+    if run.halvings:
+        _read_history(run, 0, _streak_of_job(tables, run))  # such a run has one function
+    elif run.counts[StateCode.COMPLETED]:  # nothing was halved meanwhile, so its history need not be read
+        streak = _streak_of_job(tables, run)
+        streak.has_succeeded = True
+        streak.failed_halves = 0
 
 
 def give_up(tables: Tables, run: RunState) -> None:
@@ -143,9 +144,11 @@ class _Search:
         self._runs = _runs_of_job(tables, run)
         self._halvings = [_halving_of(each, function) for each in self._runs]
         self._own = run.halvings[function]
-        self.streak = self._halvings[0].streak
+        self.streak = _streak_of_job(tables, run) if run.job else self._own.streak
         for each in self._runs:
             _read_history(each, function, self.streak)
+            # The rows that another run of the job has found in the cache count like those of this one.
+            self.streak.has_succeeded |= bool(run.job and each.counts[StateCode.COMPLETED])
 
     def count_open_halves(self) -> int:
         """Return the number of halves that are yet to end."""
@@ -190,18 +193,29 @@ class _Search:
 
 def streak_of(tables: Tables, run: RunState, function: int) -> Streak:
     """Return the streak that bounds the halving of a function of a run. It may lack the latest calls."""
-    return _runs_of_job(tables, run)[0].halvings.get(function, Halving()).streak
+    return tables.job_streaks.get(run.job) or run.halvings.get(function, Halving()).streak
+
+
+def _streak_of_job(tables: Tables, run: RunState) -> Streak:
+    streaks = tables.job_streaks
+    streaks[run.job] = streaks.pop(run.job, None) or Streak()
+    if len(streaks) > MAX_JOBS:
+        del streaks[next(iter(streaks))]
+    return streaks[run.job]
 
 
 def awaits_success(run: RunState, streak: Streak, row: FailedRow) -> bool:
-    """Return whether a row's error only `may_be_of_row`, and no other row has a result yet, not even from the cache."""
-    if not row.error.is_of_whole_call or streak.has_succeeded:
+    """Return whether a row's error only `may_be_of_row`, and no other row has a result yet, not even from the cache.
+
+    A user who retries the run believes that it can succeed, and every batch may have a bad row.
+    """
+    if not row.error.is_of_whole_call or streak.has_succeeded or run.reopened:
         return False
     return row_in_state(run, row.task, StateCode.COMPLETED) is None
 
 
 def _runs_of_job(tables: Tables, run: RunState) -> list[RunState]:
-    """Return the runs that share a streak with this one, oldest first."""
+    """Return the runs that share a streak with this one."""
     return [each for each in tables.runs.values() if each.job == run.job] if run.job else [run]
 
 
