@@ -112,7 +112,14 @@ def test_one_failed_call_among_many_does_not_make_a_run_refused(sim):
 
 def test_halving_is_counted_in_calls(sim):
     run = sim.map(picky, range(16), batch_size=16, duration=10).wait()
-    assert "4 failed calls cost" in run.explain()
+    assert "4 failed calls that were repeated or halved cost" in run.explain()
+    assert "Halving did not reach" not in run.explain()
+
+
+def test_a_run_says_how_many_rows_halving_has_not_reached(sim):
+    run = sim.map(broken, range(256), batch_size=64).wait()
+    alone = sum(not row.batch for row in tables_of(sim, run).history)
+    assert f"Halving did not reach {256 - alone} failed rows" in run.explain()
 
 
 def test_the_progress_line_counts_failed_calls_and_names_the_halving(sim):

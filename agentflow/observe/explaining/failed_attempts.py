@@ -88,6 +88,14 @@ def _failed_calls(run: RunState, error: str, *, is_refused: bool) -> FailedAttem
     return FailedAttempts(len(calls), error, is_refused, "call", is_halving)
 
 
+def failed_in_company(run: RunState) -> int:
+    """Count the rows that have failed with the error of their batch, although another row may be its cause."""
+    if not run.halvings:
+        return 0
+    errors = (error for error in run.errors.values() if error.shared_call)
+    return sum(error.may_be_of_row or not error.is_of_whole_call for error in errors)
+
+
 def _is_in_progress(run: RunState, halving: Halving) -> bool:
     # The open halves are brought up to date only while rows are aside.
     return bool(halving.aside) or any(run.state[task] not in SETTLED for task in halving.open_halves)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from http import HTTPStatus
 
 from agentflow._util.text import plural
 from agentflow.backends.joint_calls import rows_of_call
@@ -10,6 +11,7 @@ from agentflow.core.control.commands import AttemptState, ErrorReport
 from agentflow.core.control.halving import awaits_success, streak_of
 from agentflow.core.control.runs import AttemptRow, FailedRow, RunState
 from agentflow.core.control.tables import Tables
+from agentflow.errors import InvalidConfig
 from agentflow.observe.explaining.findings import Finding, format_error, with_full_stop
 
 
@@ -62,9 +64,11 @@ def why_not_alone(tables: Tables, run: RunState, task: int, last: AttemptRow, er
     if not last.batch or (last.state is AttemptState.FAILED and not error.shared_call):
         return ""
     if error.is_of_whole_call and not (error.may_be_of_row and run.rules.bounds_halving):
-        return "A batch is not halved after such an error."
+        may_pass = error.http_status != HTTPStatus.UNAUTHORIZED and error.type != InvalidConfig.__name__
+        advice = " With retries=, it is called again." if may_pass and not run.option(task).retries else ""
+        return f"A batch is not halved after such an error.{advice}"
     if awaits_success(run, streak_of(tables, run, run.function(task)), FailedRow(task, 0, error)):
-        return "Its batch was not halved, because no other row had succeeded."
+        return "Its batch was not halved, because no other row had succeeded; a retry halves it."
     size = len(rows_of_call(run, last))
     if error.wrong_count in (size // 2, size - size // 2):
         return "Its batch was not halved further, because a half would pass if the function always returns that many."

@@ -149,7 +149,9 @@ def _retries(run: Measures) -> Iterator[Bottleneck]:
         remedy = "Preventing those failures, or a shorter backoff=, would save most of that"
     else:
         fact = f"{failed} cost {seconds(failed_secs + delay_secs)}"
-        remedy = "Preventing those failures would save the retries"
+        remedy = (
+            f"Preventing those failures would save {'that' if run.setting.batch_sizes else 'the retries'}"
+        )
         if all(each.error.startswith(f"{INTERRUPTED}: ") for each in run.repeated):
             remedy = "cluster.drain(worker) lets a worker finish its tasks before it is stopped"
     saved = failed_secs + delay_secs
@@ -162,7 +164,11 @@ def _failures(run: Measures) -> str:
     counts = [plural(len(batches), "lost batch", "lost batches")] if batches else []
     others = [each for each in run.repeated if not _is_of_lost_batch(each)]
     if joint := sum(each.task in run.setting.batch_sizes for each in others):
-        counts.append(plural(joint, "failed call"))
+        counts.append(
+            plural(joint, "failed call")
+            + (" that was" if joint == 1 else " that were")
+            + " repeated or halved"
+        )
     if attempts := [each for each in others if each.task not in run.setting.batch_sizes]:
         tasks = {each.task for each in attempts}
         whose = _name(run, min(tasks)) if len(tasks) == 1 else plural(len(tasks), "task")

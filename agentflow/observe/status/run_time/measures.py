@@ -78,6 +78,8 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
         What stops it at present.
     failed : FailedAttempts
         Its failures, and whether it is being refused.
+    failed_in_company : int
+        The rows that have failed before halving reached them.
     batch_sizes : mapping
         The `batch_size=` of each task that has one.
     """
@@ -103,6 +105,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     placements: Placements | None = None
     standstill: Standstill | None = None
     failed: FailedAttempts = FailedAttempts()
+    failed_in_company: int = 0
     batch_sizes: Mapping[int, int] = {}
 
 

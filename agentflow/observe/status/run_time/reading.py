@@ -15,7 +15,7 @@ from agentflow.core.scheduling.tasks import TaskPriority
 from agentflow.execution.placement.function_placement import Placements, RunsOn
 from agentflow.executors.spawning import core_count, has_gil
 from agentflow.ids import NodeId, RunId
-from agentflow.observe.explaining.failed_attempts import failed_attempts
+from agentflow.observe.explaining.failed_attempts import failed_attempts, failed_in_company
 from agentflow.observe.status.run_time.measures import Setting
 from agentflow.observe.status.run_time.standstill import standstill_of
 from agentflow.observe.waits import stretches_of
@@ -59,6 +59,7 @@ def setting_of(backend: BackendView, run_id: RunId, placements: Placements | Non
         placements=placements,
         standstill=standstill_of(backend, run_id),
         failed=failed_attempts(run),
+        failed_in_company=failed_in_company(run) if run.done else 0,
         batch_sizes=_batch_sizes(run),
     )
     return setting if placements is None else _with_options(setting, placements)

@@ -82,9 +82,18 @@ def _worded(run: Measures, bottleneck: str, sentences: list[str]) -> Verdict:
     failed = run.setting.failed
     failures = "" if bottleneck == "retries" else failed.sentence  # that one names them itself
     main_fact = f"{failures}. {sentences[0]}" if failures and failed.is_refused else sentences[0]
-    text = " ".join(f"{each}." for each in [*_outcome(run.run), failures, *sentences] if each)
+    text = " ".join(f"{each}." for each in [*_outcome(run.run), _unhalved(run), failures, *sentences] if each)
     has_headline = run.secs >= HEADLINE_SECS and StateCode.FAILED not in run.run.states
     return Verdict(bottleneck, visible(text), headline=visible(f"{main_fact}.") if has_headline else "")
+
+
+def _unhalved(run: Measures) -> str:
+    count = run.setting.failed_in_company
+    if not count:
+        return ""
+    return (
+        f"Halving did not reach {plural(count, 'failed row')}, which may be good; run.retry() halves further"
+    )
 
 
 def _outcome(run: RunStatus) -> list[str]:
