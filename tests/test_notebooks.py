@@ -136,7 +136,7 @@ CLAIMS = {
         "ranking = ": r"The most needed module is '(\w+)': (\d+) of the .*\n0 +\1 +\2 ",
         "second_run = ": r"leader master-\d in term \d+, 2 of 3 masters up.*1[2-6] of 16 slots in use.*crashed",
         "second_run.gantt()": r"the same answer: True.*no leader for \d",
-        "cluster.film(": r"was killed.*wins term \d.*timers.*campaigns.*voted for.*is the leader",
+        "cluster.film(": r"was killed.*wins term \d.*election timer.*campaigns.*voted for.*is the leader",
         "backlog = ": r"2\d\d tasks waiting.*map archive\|map alert\|low \d+\|urgent \d+",
         "cluster.plot.queue()": r"\|map archive\|map alert\|low\|urgent\|",
         "elections = ": r"leaderless_s.*won .* NaN .*won .* 0\.\d+ +0\.0",
