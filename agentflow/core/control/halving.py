@@ -198,7 +198,7 @@ def streak_of(tables: Tables, run: RunState, function: int) -> Streak:
 
 def _streak_of_job(tables: Tables, run: RunState) -> Streak:
     streaks = tables.job_streaks
-    streaks[run.job] = streaks.pop(run.job, None) or Streak()
+    streaks[run.job] = streaks.pop(run.job, Streak())  # this moves it to the end
     if len(streaks) > MAX_JOBS:
         del streaks[next(iter(streaks))]
     return streaks[run.job]

@@ -134,6 +134,6 @@ def test_a_tree_of_waiting_tasks_always_moves_and_stays_within_its_bounds(bench)
 def test_a_submission_that_was_logged_without_a_level_or_an_origin_is_read():
     command = SubmitRun("k", "flow", ("a",), ((),), (TaskOptions(),))
     at, ops = msgspec.msgpack.decode(encode(Batch(0.0, (ClientOp("c", 1, 1, command),))))
-    for last in ("", "", [], [], [], -1, {}, [], None, [], [], [], None, 0):
+    for last in ("", "", "", [], [], [], -1, {}, [], None, [], [], [], None, 0):
         assert ops[0][-1].pop() == last, "fields are added at the end"
         assert decode(msgspec.msgpack.encode([at, ops])).ops[0].command == command
