@@ -153,9 +153,8 @@ class CacheOfWorker(WorkerCache):
         Serving(self._objects, rows_in([order]), table).note_lost_write(0)
 
     def note_failed_row(self, order: Order, table: CallTable) -> None:
-        with contextlib.suppress(
-            AgentflowError
-        ):  # the store has failed, but the row's own error must be reported
+        # If the store has failed, the row's own error must still be reported.
+        with contextlib.suppress(AgentflowError):
             Serving(self._objects, [order], table).note_failed_row()
 
     def failed_rows(self, rows: Sequence[Order], table: CallTable) -> list[AttemptId]:

@@ -7,6 +7,7 @@ from collections import defaultdict, deque
 from statistics import fmean
 from typing import Final, NamedTuple, TypeAlias
 
+from agentflow.backends.joint_calls import call_of
 from agentflow.core.control.commands import CALLS, AttemptState, TaskOptions
 from agentflow.core.control.runs import AttemptRange, AttemptRow, RunState
 from agentflow.ids import AttemptId
@@ -16,10 +17,10 @@ MAX_NEW_ROWS: Final = 1000
 """Of the attempts that have ended since the last look, only so many are read. The cluster's loop is waiting."""
 
 OUTAGE_CALLS: Final = 4
-"""So many first calls that fail in a row are taken for an outage, whose end nobody knows."""
+"""So many first calls that fail in a row are taken for an outage, whose duration is unknown."""
 
 BLOCK_HALVES: Final = 6
-"""So many halves that fail in a row show many bad rows. Nobody knows whether halving will find good ones or give up."""
+"""So many halves that fail in a row show many bad rows. Halving may then find good ones, or give up."""
 
 _FAILURES: Final = (AttemptState.FAILED, AttemptState.TIMED_OUT)
 
@@ -106,7 +107,7 @@ class FunctionCalls:
         kind.append(True)
 
     def add_request_to_wait(self) -> None:
-        """Note a `Retry-After` or a `NotYet`. They tend to recur, and nobody knows when."""
+        """Note a `Retry-After` or a `NotYet`. They tend to recur at unpredictable times."""
         self._successes_since_wait = 0
 
 
@@ -142,9 +143,8 @@ class CallHistory:
         # The rows of a call have equal shares of its time, and the last one tells their number.
         last_rows: dict[AttemptId, AttemptRow] = {}
         for row in sample:
-            is_joint = run.option(row.task).joint is not None
             if run.kind(row.task) in CALLS and not row.is_cached:
-                last_rows[row.batch if is_joint and row.batch else row.attempt] = row
+                last_rows[call_of(run, row)] = row
         for call, row in last_rows.items():
             self._read_call(run, row, size=row.attempt - call + 1)
 

@@ -87,7 +87,7 @@ def secs_left(
     mean_secs = busy_secs / calls if calls else 0.0
     path_secs += mean_secs * max(each.straggler_factor(min(at_once, calls)) for each in forecasts.values())
     secs = max(work_secs, path_secs) + min(work_secs, path_secs) / 2
-    # Near the end of uneven calls, one of them decides, and nobody knows how long it takes.
+    # Near the end of uneven calls, one of them decides, and its duration is unknown.
     hangs_on_one_call = spread_secs > secs or any(call.elapsed > STRAGGLER_SHARE * secs for call in overdue)
     have_calls_changed = unusual > UNUSUAL_SHARE * len(outlook.running)
     return None if hangs_on_one_call or have_calls_changed else secs
