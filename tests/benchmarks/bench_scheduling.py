@@ -180,12 +180,12 @@ def memory_mb() -> float:
 def run_queue(depth: int) -> dict[str, float]:
     """Operations a second at a depth: one in and one out, changes of priority, and a bare heap beside."""
     from agentflow.cluster.queue import PriorityTaskQueue as LockedQueue
-    from agentflow.core.scheduling import PriorityTaskQueue, TaskNode
+    from agentflow.core.scheduling import TaskNode, TaskQueue
 
     rng = random.Random(1)
     found: dict[str, float] = {}
     rounds = 200_000
-    for label, make in (("in+out", PriorityTaskQueue), ("in+out, locked", LockedQueue)):
+    for label, make in (("in+out", TaskQueue), ("in+out, locked", LockedQueue)):
         tasks = [TaskNode(f"t{i}", priority=rng.randint(1, 4)) for i in range(depth)]
         queue, now = make(clock=lambda: 0.0), 0.0
         for task in tasks:
@@ -198,7 +198,7 @@ def run_queue(depth: int) -> dict[str, float]:
             assert taken is not None
             queue.enqueue(taken, now=now)
         found[label] = 2 * rounds / (time.process_time() - began)
-        if make is PriorityTaskQueue:
+        if make is TaskQueue:
             names = [f"t{rng.randrange(depth)}" for _ in range(rounds // 4)]
             began = time.process_time()
             for i, name in enumerate(names):

@@ -17,9 +17,9 @@ from agentflow.core.control.commands import (
 from agentflow.core.control.plane import Plane
 from agentflow.core.scheduling import (
     HealthCheckConfig,
-    PriorityTaskQueue,
     TaskNode,
     TaskPriority,
+    TaskQueue,
     WorkerInfo,
     WorkerRegistry,
     WorkerResources,
@@ -64,7 +64,7 @@ class ByHand:
     """The public queue and registry, used as a program of one's own would."""
 
     def __init__(self, workers):
-        self.queue, self.registry, self.running = PriorityTaskQueue(), WorkerRegistry(EVER), {}
+        self.queue, self.registry, self.running = TaskQueue(), WorkerRegistry(EVER), {}
         for name, (slots, cores, used) in workers.items():
             free = MEMORY * (1 - used)
             has = WorkerResources(cores, MEMORY, free, max_tasks=slots)

@@ -5,7 +5,6 @@ from .handles import Call as Call
 from .handles import MapHandle as MapHandle
 from .handles import TaskHandle as TaskHandle
 from .handles import substitute as substitute
-from .queue import PriorityTaskQueue as PriorityTaskQueue
 from .queue import TaskQueue as TaskQueue
 from .queue import priority_score as priority_score
 from .queue_stats import DeadLetter as DeadLetter

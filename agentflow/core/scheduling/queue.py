@@ -525,10 +525,6 @@ class TaskQueue(Viewable):
             assert lane.first is None or id(lane.first) in listed, "the first of a lane is among the heads"
 
 
-PriorityTaskQueue = TaskQueue
-"""An alias of `TaskQueue`, which had this name in release 0.4."""
-
-
 def waiting_times(queue: TaskQueue) -> list[tuple[int, int, float]]:
     """Return the priority, the number of retries and the seconds waited of each task in a queue, for its display."""
     now = queue._clock()

@@ -163,10 +163,6 @@ class StateSaver:
         return made
 
 
-Snapshots = StateSaver
-"""The name of `StateSaver` up to release 0.8."""
-
-
 def _small(value: Any) -> SmallSnapshot | None:
     """Return a snapshot of a whole value, or None if it is large or cannot be pickled; the buffers are views."""
     if (array := _of_array(value)) is not None:
