@@ -247,10 +247,6 @@ class Backend(BackendView, Protocol):
         """Raise if commands are too large for the masters."""
         return
 
-    def may_bundle(self) -> bool:
-        """Return whether the masters accept several commands in one message."""
-        return True
-
     def new_key(self) -> str:
         """Return an unused idempotency key."""
         ...

@@ -100,7 +100,7 @@ class Commands:
         if not commands:
             return []
         backend = self._backend
-        pipeline = Pipeline(backend.ask, client, commands, sizes, limit, may_bundle=backend.may_bundle())
+        pipeline = Pipeline(backend.ask, client, commands, sizes, limit)
         try:
             pipeline.fill()
             backend.wait(pipeline.gate, lambda: pipeline.is_done, None)
@@ -152,8 +152,6 @@ class Pipeline:
         The approximate size of each, in bytes.
     timeout : float
         The timeout of each, in seconds.
-    may_bundle : bool
-        Whether small commands may share a message.
 
     Attributes
     ----------
@@ -172,8 +170,6 @@ class Pipeline:
         commands: Sequence[ClientCommand],
         sizes: Sequence[int],
         timeout: float,
-        *,
-        may_bundle: bool = True,
     ) -> None:
         self.replies: list[Any] = [_PENDING] * len(commands)
         self.gate = OneTimeGate()
@@ -183,7 +179,6 @@ class Pipeline:
         self._commands = commands
         self._sizes = sizes
         self._timeout = timeout
-        self._small_bytes = SMALL_BYTES if may_bundle else -1
         self._lock = threading.RLock()
         self._sent = 0
         self._in_flight = 0
@@ -238,6 +233,4 @@ class Pipeline:
                     self._is_over = True
                     self.gate.open()
 
-        self._ask(
-            self._client, Command(self._commands[at], self._timeout, -1, size <= self._small_bytes), on_reply
-        )
+        self._ask(self._client, Command(self._commands[at], self._timeout, -1, size <= SMALL_BYTES), on_reply)

@@ -432,10 +432,6 @@ class RemoteBackend(RealtimeBackend):
     def check_sizes(self, commands: Sequence[ClientCommand]) -> None:  # noqa: D102
         check_sizes(commands, self.mirrors.tables_bytes)
 
-    def may_bundle(self) -> bool:  # noqa: D102
-        reports = self.site.nodes.reports().values()
-        return all(each.master.reads_asks for each in reports if each.master is not None)
-
     def place(self, run: SubmitRun, table: CallTable, search: Search) -> None:  # noqa: D102
         deployment = self.deployment
         for asked, number in set(zip(table.executors, run.option_of or repeat(0), strict=False)):

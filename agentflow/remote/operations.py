@@ -2,7 +2,7 @@
 
 They use the same connections as the nodes' messages, but are handled by the process and not by its state
 machine. The transport accepts them only from clients of the cluster, and each request gets one reply. Tags
-and the order of fields are the wire format: add fields at the end, with a default.
+and the order of fields are the wire format: a change needs a new `PROTOCOL` in `transport.tcp.frames`.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ class StatusRequest(msgspec.Struct, frozen=True, tag="look", array_like=True):
     seen : int
         The sequence number of the first trace record that the client lacks, or -1 for the newest page.
     output_seen : int
-        The `output_seen` of this worker's last report. Clients of older releases send -1, and get no output.
+        The `output_seen` of this worker's last report, or 0 for all the output that it has.
     """
 
     last: Index = 0
     last_term: Term = 0
     applied: Index = -1
     seen: int = -1
-    output_seen: int = -1
+    output_seen: int = 0
 
 
 FaultsVersion: TypeAlias = tuple[int, str]
@@ -57,8 +57,7 @@ class SetFaults(msgspec.Struct, frozen=True, tag="rewire", array_like=True):
     """Set the faults of a node's outgoing links, unless it has a later version. See `Network.describe`."""
 
     faults: dict[str, Any]
-    edition: FaultsVersion | None = None
-    """The version of `faults`. Clients of older releases send None, and their faults are always applied."""
+    version: FaultsVersion
 
 
 class SetMasters(msgspec.Struct, frozen=True, tag="meet", array_like=True):
@@ -123,8 +122,6 @@ class MasterReport(msgspec.Struct, frozen=True, array_like=True):
     image_at: Index = 0
     tables_bytes: int = 0
     """The size of its last snapshot."""
-    reads_asks: bool = False
-    """Whether it accepts several commands in one message. False for masters of older releases."""
     tables_ahead: float = 0.0
     """The control plane's time minus the master's own."""
 
@@ -168,8 +165,7 @@ class NodeReport(msgspec.Struct, frozen=True, tag="sight", array_like=True):
     """The connections and messages that the node has refused."""
     expires: float = math.inf
     """Unix time at which its certificate expires."""
-    edition: FaultsVersion | None = None
-    """The version of `faults`; None from nodes of older releases."""
+    faults_version: FaultsVersion = FIRST_FAULTS_VERSION
     is_out_of_files: bool = False
     """Whether the process has reached its limit of open files."""
     free_bytes: int | None = None

@@ -44,13 +44,9 @@ class SharedFaults:
 
     def adopt(self) -> None:
         """Copy the nodes' newest faults into the local network."""
-        newest = max(
-            self._nodes.reports().values(),
-            key=lambda report: report.edition or FIRST_FAULTS_VERSION,
-            default=None,
-        )
+        newest = max(self._nodes.reports().values(), key=lambda report: report.faults_version, default=None)
         if newest is not None:
-            self._faults_version = newest.edition or FIRST_FAULTS_VERSION
+            self._faults_version = newest.faults_version
             self._network.restore(network_from(_renamed(newest.faults, self._local_name)))
         self._network_version = self._network.version
 
@@ -72,9 +68,7 @@ class SharedFaults:
         if self._newest() > self._faults_version:
             self.adopt()
         reports = self._nodes.reports().items()
-        behind = {
-            node for node, report in reports if report.edition and report.edition < self._faults_version
-        }
+        behind = {node for node, report in reports if report.faults_version < self._faults_version}
         if behind := behind - self._updating:
             self._updating |= behind
             self._nodes.spawn(self._catch_up(behind))
@@ -86,12 +80,8 @@ class SharedFaults:
             self._updating -= nodes
 
     def _newest(self) -> FaultsVersion:
-        return max(
-            [
-                self._faults_version,
-                *(report.edition or FIRST_FAULTS_VERSION for report in self._nodes.reports().values()),
-            ]
-        )
+        reported = [report.faults_version for report in self._nodes.reports().values()]
+        return max([self._faults_version, *reported])
 
     def _operation(self) -> SetFaults:
         def global_name(node: NodeId) -> NodeId:

@@ -338,7 +338,6 @@ class MasterProcess(NodeProcess):
                 image=image,
                 image_at=log.applied if image else 0,
                 tables_bytes=machine.compaction.image_bytes,
-                reads_asks=True,
                 tables_ahead=machine.clock.ahead + machine.clock.step(machine.plane, is_applied=True),
             ),
         )

@@ -288,8 +288,8 @@ class NodeProcess(ABC):
             self.change(operation)
 
     def _set_faults(self, operation: SetFaults) -> None:
-        if operation.edition is None or operation.edition > self._faults_version:
-            self._faults_version = operation.edition or self._faults_version
+        if operation.version > self._faults_version:
+            self._faults_version = operation.version
             self.network.restore(network_from(operation.faults))
             self.host.record_network()
 
@@ -379,6 +379,6 @@ class NodeProcess(ABC):
             page=batch.size if batch.has_more else batch.size + 1,
             refused=self.links.refused.tallies(),
             expires=self.links.expires,
-            edition=self._faults_version,
+            faults_version=self._faults_version,
             is_out_of_files=is_out_of_files(),
         )

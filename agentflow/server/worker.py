@@ -200,8 +200,7 @@ class WorkerProcess(NodeProcess):
         if machine is None or launcher is None:
             return report
         activity = launcher.activity()
-        page_chars = 0 if request.output_seen < 0 else OUTPUT_PAGE_CHARS
-        outputs, output_seen, has_more_output = launcher.board.since(request.output_seen, page_chars)
+        outputs, output_seen, has_more_output = launcher.board.since(request.output_seen, OUTPUT_PAGE_CHARS)
         return msgspec.structs.replace(
             report,
             worker=WorkerReport(

@@ -1,13 +1,11 @@
 """What a client reads of nodes that are processes."""
 
-import msgspec
 import pytest
 from polling import SOON
 
 from agentflow.notebook.live.cluster import ClusterScene
 from agentflow.notebook.live.scene import ClusterReading
 from agentflow.notebook.live.tail import Tail
-from agentflow.remote import mirrors
 
 
 def test_the_trace_goes_on_while_a_node_stands_still(at_home):
@@ -21,24 +19,11 @@ def test_the_trace_goes_on_while_a_node_stands_still(at_home):
         at_home.resume("worker-1")
 
 
-@pytest.mark.parametrize("is_older", [False, True])
-def test_many_keys_share_messages_unless_a_master_is_of_an_older_release(at_home, monkeypatch, is_older):
-    unpack = mirrors.unpack_answer
-
-    def as_an_older_one_says_it(data):
-        answer = unpack(data)
-        if getattr(answer, "master", None) is None or answer.master.raft.id != "master-2":
-            return answer
-        said = msgspec.msgpack.encode(msgspec.structs.astuple(answer.master)[:8])
-        return msgspec.structs.replace(answer, master=msgspec.msgpack.decode(said, type=type(answer.master)))
-
-    if is_older:
-        monkeypatch.setattr(mirrors, "unpack_answer", as_an_older_one_says_it)
-    assert at_home.wait(None, lambda: at_home.read(at_home._backend.may_bundle) is not is_older, SOON)
+def test_many_keys_share_messages(at_home):
     before = at_home.now
     at_home.client("writer").set_many(dict.fromkeys(map(str, range(2000)), 1), timeout=SOON)
     sent = {each.type for each in at_home.records() if each.kind == "send" and each.time > before}
-    assert ("Asks" in sent) is not is_older
+    assert "Asks" in sent
 
 
 def test_a_view_offers_no_time_to_stop_where_time_is_the_machines(at_home, live):

@@ -7,7 +7,6 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
-import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -21,11 +20,8 @@ from agentflow.remote.merged_trace import MergedTrace
 from agentflow.remote.mirrors import Mirrors
 from agentflow.remote.operations import (
     NodeReport,
-    StatusRequest,
     WorkerReport,
     pack,
-    unpack_answer,
-    unpack_operation,
 )
 from agentflow.remote.record_codec import pack_records
 from agentflow.remote.telemetry import RemoteTelemetry
@@ -169,12 +165,6 @@ def test_a_client_takes_output_only_from_the_attempts_own_worker_and_within_the_
     telemetry = RemoteTelemetry(mirrors, None, connected=replies.keys, refresh=list, ask=None, may_block=bool)
     assert (telemetry.output("w1", 1).text, telemetry.output("w3", 3)) == ("mine", None)
     assert mirrors.is_late("w3")
-
-
-def test_requests_and_reports_without_the_fields_for_output_are_understood():
-    assert unpack_operation(msgspec.msgpack.encode(["look", 0, 0, -1, 5])) == StatusRequest(seen=5)
-    old = ["sight", 1.0, 1, {}, b"", 0, 10, None, [[], {}, {}, "", [], {}]]
-    assert unpack_answer(msgspec.msgpack.encode(old)).worker == WorkerReport()
 
 
 def test_a_peak_is_reported_only_for_a_thread_that_was_alone():

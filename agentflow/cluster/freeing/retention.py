@@ -560,11 +560,10 @@ class Retention:
                 self._stop_counting(run.id)
                 runs.append(run.id)
                 self.has_dropped_tables = True
-        may_bundle = self._backend.may_bundle()
         again, self._unforgotten = self._unforgotten, []
         for run_id in runs + again:
             on_reply = functools.partial(self._on_forgotten, run_id)
-            self._backend.ask(CLIENT, Command(ForgetRun(run_id), FORGET_SECS, is_small=may_bundle), on_reply)
+            self._backend.ask(CLIENT, Command(ForgetRun(run_id), FORGET_SECS, is_small=True), on_reply)
 
     def _on_forgotten(self, run_id: RunId, reply: Any, final: bool) -> None:
         if isinstance(reply, Exception):

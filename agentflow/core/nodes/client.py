@@ -58,7 +58,7 @@ from agentflow.core.nodes.subscription import Subscription
 from agentflow.ids import NodeId, RunId
 
 NO_OP: Final = CancelRun("")
-"""A command that the masters of every release log and then refuse, because no run has this id."""
+"""A command that the masters log and then refuse, because no run has this id."""
 
 
 class Command(msgspec.Struct, frozen=True, gc=False):
