@@ -22,7 +22,6 @@ from agentflow.core.nodes.plane_clock import DRIFT_SECS, WallClock
 from agentflow.core.nodes.standing import Objection, Standing
 from agentflow.core.raft import Campaign, Message, RaftConfig, RaftMachine, Stored, Transfer
 from agentflow.core.raft.confchange import members
-from agentflow.core.raft.config import non_default_settings
 from agentflow.core.raft.quorum import majority
 from agentflow.core.raft.report import report_of
 from agentflow.core.record import Record
@@ -309,7 +308,7 @@ class MasterProcess(NodeProcess):
         addresses = {
             each: self.addresses[each] for each in self.masters if each in current and each in self.addresses
         }
-        return ClusterInfo(addresses, non_default_settings(self._raft), dataclasses.asdict(self._health))
+        return ClusterInfo(addresses, dataclasses.asdict(self._raft), dataclasses.asdict(self._health))
 
     def report(self, request: StatusRequest) -> NodeReport:
         """Return the master's state and the log entries that the client lacks."""

@@ -114,6 +114,7 @@ class RaftConfig:
     50.0 ms; lower it or raise election_timeout_ms=100
     """
 
+    # A default must not change: the homes of some releases store only the settings that differ from these.
     election_timeout_ms: float = 5000
     heartbeat_interval_ms: float = 2000
     replication_timeout_ms: float = 3000
@@ -271,21 +272,6 @@ class RaftConfig:
             raise _invalid("max_clock_drift", drift, "is not a fraction", "use 0 <= drift < 1")
         if self.lease_reads and not self.check_quorum:
             raise _invalid("lease_reads", True, "needs check_quorum=True", "set both")
-
-
-def non_default_settings(config: RaftConfig) -> dict[str, Any]:
-    """Return the fields that differ from their defaults. `RaftConfig(**settings)` restores the whole.
-
-    Settings are stored and sent in this form, so that an older release can read them as long as the fields that it
-    does not know have their defaults. The reader fills in its own defaults, so a released default must not change.
-
-    Examples
-    --------
-    >>> non_default_settings(RaftConfig(pre_vote=False, check_quorum=True))
-    {'pre_vote': False}
-    """
-    defaults = dataclasses.asdict(RaftConfig())
-    return {name: value for name, value in dataclasses.asdict(config).items() if value != defaults[name]}
 
 
 def _check_peers(peers: object) -> tuple[NodeId, ...]:

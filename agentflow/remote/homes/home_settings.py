@@ -19,7 +19,6 @@ from agentflow.backends.checks import checked_bytes, checked_seed, worker_specs
 from agentflow.backends.masters import master_names
 from agentflow.backends.worker_spec import MAX_TASKS, Default, WorkerSpec
 from agentflow.core.raft import RaftConfig
-from agentflow.core.raft.config import non_default_settings
 from agentflow.core.scheduling import HealthCheckConfig
 from agentflow.errors import InvalidConfig
 from agentflow.errors.url_secrets import hide_secrets
@@ -78,7 +77,7 @@ def new_settings(
             "executor": executor,
             "max_tasks": _slots_of(specs, max_tasks),
         },
-        raft={**non_default_settings(raft), "peers": names},
+        raft={**dataclasses.asdict(raft), "peers": names},
         health={each: getattr(health_check, each) for each in health_check.__dataclass_fields__},
         masters=names,
         workers={f"worker-{i + 1}": settings_of(spec) for i, spec in enumerate(specs)},

@@ -149,23 +149,11 @@ def test_a_home_takes_the_settings_that_its_cluster_was_made_with(tmp_path):
         changed_settings(tmp_path, there, new_settings(**USUAL), USUAL)
 
 
-def test_a_home_stores_only_the_raft_settings_that_differ_from_the_defaults(tmp_path):
-    config = af.RaftConfig(election_timeout_ms=7000, pre_vote=False, check_quorum=True)
-    home = Home(tmp_path)
-    home.found(lambda: new_settings(**{**USUAL, "masters": 1, "config": config}))
-    assert home.settings().raft == {"election_timeout_ms": 7000, "pre_vote": False, "peers": ["master-1"]}
-
-
-def test_a_raft_setting_that_returns_to_its_default_is_removed_from_the_home(tmp_path):
-    there = new_settings(**{**USUAL, "config": af.RaftConfig(pre_vote=False)})
-    given = {"config": af.RaftConfig()}
-    changed, fields = changed_settings(tmp_path, there, new_settings(**{**USUAL, **given}), given)
-    assert fields == ("config",)
-    assert changed.raft == {"peers": there.masters}
-
-
-def with_every_raft_field(settings):
-    return msgspec.structs.replace(settings, raft=dataclasses.asdict(af.RaftConfig(**settings.raft)))
+def without_raft_defaults(settings):
+    """Return the settings as release 0.9 stored them."""
+    defaults = dataclasses.asdict(af.RaftConfig())
+    chosen = {name: value for name, value in settings.raft.items() if value != defaults[name]}
+    return msgspec.structs.replace(settings, raft=chosen)
 
 
 @pytest.mark.parametrize("has_every_field", [False, True])
@@ -173,7 +161,7 @@ def test_a_home_changes_only_for_other_raft_settings_however_it_stores_them(tmp_
     config = af.RaftConfig(election_timeout_ms=700, heartbeat_interval_ms=70, election_spread=(0.5, 0.8))
     made = new_settings(**{**USUAL, "config": config})
     home = Home(tmp_path)
-    home.found(lambda: with_every_raft_field(made) if has_every_field else made)
+    home.found(lambda: made if has_every_field else without_raft_defaults(made))
     there = home.settings()
     assert af.RaftConfig(**there.raft) == config.replace(peers=made.masters)
     assert changed_settings(tmp_path, there, made, {"config": config}) == (there, ())
@@ -186,15 +174,15 @@ def test_a_home_changes_only_for_other_raft_settings_however_it_stores_them(tmp_
 
 
 @pytest.mark.slow
-def test_a_home_that_stores_every_raft_field_opens(tmp_path):
-    Home(tmp_path).found(lambda: with_every_raft_field(new_settings(**{**USUAL, "masters": 1, "workers": 1})))
+def test_a_home_that_leaves_out_the_raft_defaults_opens(tmp_path):
+    Home(tmp_path).found(lambda: without_raft_defaults(new_settings(**{**USUAL, "masters": 1, "workers": 1})))
     with af.Cluster(home=tmp_path) as cluster, ExitStack() as stack:
         stack.callback(cluster.shutdown)
         assert cluster.submit(abs, -1).result(timeout=90) == 1
 
 
-def test_the_raft_defaults_that_homes_leave_out_do_not_change():
-    # Another default would change existing homes, and masters of two releases would disagree. Add new fields here.
+def test_the_raft_defaults_that_older_homes_leave_out_do_not_change():
+    # Another default would change the homes that were stored without that setting. Add new fields here.
     assert dataclasses.asdict(af.RaftConfig()) == {
         "election_timeout_ms": 5000,
         "heartbeat_interval_ms": 2000,
