@@ -32,12 +32,8 @@ _APPLICATION = 0x61664453  # "afDS", in the file's header
 _VERSION = 11
 """The file format. All formats have the same tables and columns.
 
-Older releases would derive different task placements from a log of format 2, cannot read the identity
-in format 3, and would ignore the rate limits and shared slots in format 4 and the scheduler's rules in format 5.
-From a log of format 6 they would rerun other tasks, and they lack the commands and the worker groups' rules of format 7.
-From a log of format 8 they would derive other batches, and from one of format 9 other reservations.
-From a log of format 10 they would derive other delays of locks and other batches of lost tasks, and pause no function.
-From one of format 11 they would start the readers of a failed map at other times.
+Raise it when the log gains a command, a field or a scheduling rule. A release that lacks one would replay the log to
+other tables without an error, so it must refuse the file.
 """
 
 # Not WITHOUT ROWID, as it is in older files. There SQLite reads a whole row to compare its key, so saving a vote reads

@@ -279,7 +279,7 @@ def test_the_settings_are_no_part_of_a_cache_key(tmp_path):
             assert len(cluster.outdated(flow)) == 0
 
 
-def test_a_program_that_has_changed_nothing_stores_only_the_fields_of_earlier_releases():
+def test_the_settings_are_stored_for_nodes_only_if_the_program_has_changed_one():
     assert b"InterpreterSettings" not in pickle.dumps(CallerSettings.capture().for_nodes())
     with changed():
         stored, expected = pickle.dumps(CallerSettings.capture().for_nodes()), look()

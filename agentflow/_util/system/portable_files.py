@@ -3,7 +3,8 @@
 On Windows, descriptors translate line endings by default, there is no `pread`, and an open file cannot be
 replaced or deleted. A lock there covers the file's first byte, which other processes then cannot read.
 
-A lock is held until its descriptor is closed or its process dies. On POSIX it is `flock`, as in earlier releases.
+A lock is held until its descriptor is closed or its process dies. On POSIX it must be `flock`: the running nodes of
+a home are found by their locks, also when they are of another release and have to be stopped.
 """
 
 from __future__ import annotations
@@ -134,7 +135,7 @@ if sys.platform == "win32":
         filelock.unlock_descriptor(descriptor)
 
 else:
-    # Not filelock: it has no shared locks, which earlier releases take to see who is alive, and it waits by polling.
+    # Not filelock: it has no shared locks, which are needed to test whether a node is alive, and it waits by polling.
 
     def lock(descriptor: int) -> None:
         """Wait for the exclusive lock of a file."""

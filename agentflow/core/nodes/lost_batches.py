@@ -5,7 +5,7 @@ processes die for other reasons, and thousands of brief calls would then take a 
 first loss of a batched task as a postponement by no time, which uses no retry. `AttemptRow.state` shows the attempt as lost.
 If the worker itself dies, the plane counts that death and forms the smaller batches; see `control.queue.batching`.
 
-This is decided outside the plane, so every release with the same disk format replays such a log to the same tables.
+This is decided outside the plane, so the replay of a log does not depend on it.
 
 Invariant: only a first attempt is excused. A task that kills its process is lost again, and then runs alone.
 """

@@ -100,5 +100,5 @@ class ItemPositions(Mapping[TaskId, int]):
         return len(self._ids)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Stored tables hold a dict, which every release can read.
+        # Pickle it as a dict, so that stored runs do not depend on the name and module of this class.
         return dict, (dict(zip(self._ids, range(len(self)), strict=True)),)

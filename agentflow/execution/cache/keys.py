@@ -203,7 +203,7 @@ class RunKeys(msgspec.Struct, dict=True):
 
     @property
     def chart_version(self) -> str:
-        """What the entry of a call that draws has among its `versions`. Earlier releases take it for an outdated package."""
+        """What the entry of a call that draws has among its `versions`."""
         return f"{RC_PARAMS} {self.rc_params}"
 
     @functools.cached_property

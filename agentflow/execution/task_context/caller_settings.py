@@ -137,7 +137,7 @@ class CallerSettings(NamedTuple):
 
     def for_nodes(self) -> CallerSettings:
         """Return the form that is stored for the workers of a home or of other machines."""
-        # Workers of earlier releases cannot read the interpreter's settings, which most programs have not changed.
+        # If the program has changed none of these, a worker keeps its own, such as the time zone of another machine.
         interpreter = self.interpreter if self.interpreter and self.interpreter.changed else None
         return self._replace(log_levels=LogLevels.capture(), interpreter=interpreter)
 

@@ -27,7 +27,7 @@ from agentflow.ids import NodeId, in_order
 from agentflow.remote.homes import node_lock
 
 FORMAT: Final = 11
-"""The format of `cluster.json` and of the folder. Formats 1 to 10 have older disks, and 1 to 6 no dedicated workers."""
+"""The format of `cluster.json` and of the folder. Raise it also with the format of the masters' disks."""
 
 
 CLIENT_FILE: Final = f"user.{HEX_DIGIT * 8}"

@@ -50,7 +50,7 @@ def repair_settings(home: Home, wanted: HomeSettings) -> None:
     with home.writing(), home.alone():
         own, copy = _checked(home, path), _checked(home, home.folder / SETTINGS_COPY)
         if isinstance(own, HomeSettings):
-            # An older release would change the file and not its copy.
+            # A home of an older format may still be used by its release, which would change the file and not its copy.
             if own != copy and own.format == FORMAT:
                 home.write_settings(own)
         elif isinstance(copy, HomeSettings):
