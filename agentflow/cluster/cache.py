@@ -192,8 +192,18 @@ class Cache:
         DataFrame
             A column for each argument; the result, spread as in `Run.table`; `created_at`; the `run_s` that the call took;
             the `version` of its code and globals; in `outdated` which of its files has changed since; and in `not_loaded`
-            the reason if a result is left out. Only small plain arguments are stored. Others have a short description,
-            and what looks like a secret is masked.
+            the reason if a result is left out. With `chunksize=`, a row is a chunk.
+
+        Notes
+        -----
+        An argument has its value from before the call, or its default. Numbers, dates, up to 8 numbers in a tuple or list,
+        and the first 200 characters of a text or a path are stored. Other arguments have a short description, such as
+        `<DataFrame of 3 × 2>`, and what looks like a secret is masked. The parameters that `cache_key` ignores are left
+        out, and so are those after the first 32. Entries of release 0.9 and earlier have no arguments and no version.
+
+        `created_at` is when the call ended, in UTC. The `version` of a method covers `self`, and `outdated` also names
+        environment variables. A result whose class has been edited since, or is not used by the function, becomes a
+        `StoredObject` with the same attributes.
 
         Examples
         --------

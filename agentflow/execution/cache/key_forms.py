@@ -2,6 +2,14 @@
 
 A key is the digest of a *head*, which covers the function and the settings; of the name and digest of each argument that
 differs from its default; and of the call's number among equal calls.
+
+These calls have separate keys, although they may look equal:
+
+- Two spellings of a call to a class or a native function, or of a call whose arguments share a mutable object.
+- Calls with and without `batch_size=`, or with different streams of `task_seed=`.
+- One that gets a row or a group from `apply`, and one that is passed an equal Series or DataFrame.
+- `Model.fit(model)` as a task, and `model.fit()`.
+- One that gets the results of tasks inside a list or a dict, and one that is passed an equal container.
 """
 
 from __future__ import annotations

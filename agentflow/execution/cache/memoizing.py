@@ -4,6 +4,10 @@ A memoized function has the fingerprint of the function that it decorates, so th
 Its files reach the outer call's observation from its own observation, or from the facts in its entry.
 
 Invariant: the cache's own work happens while nothing observes, so no result depends on the cache's folder.
+
+As the function of a task, it leaves the caching to a cluster with the same folder. With `chunksize=` or `cache=False`,
+or below another decorator, it looks its calls up by itself. `Cache.table` may then have a row for the task and one for
+the call.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Invariant: it has only small values of built-in types, so any program can read it. Every text in it is masked. It runs no
 `__repr__` of the user's, which may be slow or show a secret.
+
+If a function has a parameter with the name of a secret and a decorator of the user's, all its positional arguments are
+masked.
 """
 
 from __future__ import annotations

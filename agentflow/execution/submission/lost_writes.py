@@ -5,6 +5,8 @@ parameter but write to it, or it returns nothing and does not read what it has s
 that is copied, and whose writes have no effect of their own.
 
 The calls of joblib and Dask are not examined, since neither library promises that a write to an argument arrives.
+
+A write in a helper is found only if a lambda passes its arguments straight on to that helper.
 """
 
 from __future__ import annotations
