@@ -3,6 +3,9 @@
 Invariant: a hooked function returns, raises, pickles and has a fingerprint as before.
 
 A Python function is diverted, and a `Proxy` stands in for a native one; see `_util.diverting`.
+
+A cluster that observes keeps the hooks while it is open, even if it is idle or uses processes, so that a reference to
+`open` that the program takes meanwhile can be observed.
 """
 
 from __future__ import annotations
