@@ -209,7 +209,10 @@ def _takes_columns(
 def _is_axis_of_pandas(
     fn: Callable[..., Any], parameters: list[inspect.Parameter], frame: pd.DataFrame, options: dict[str, Any]
 ) -> bool:
-    """Return whether `axis=1` asks for the row, although the function takes both that keyword and a column."""
+    """Return whether `axis=1` asks for the row, although the function takes both that keyword and a column.
+
+    The user's own function gets both. So does a library's that requires `axis`, or whose column holds matrices.
+    """
     if options.get("axis") not in (1, "columns") or not _is_from_library(fn):
         return False
     needs_axis = any(each.name == "axis" and _is_required(each) for each in parameters)

@@ -1,6 +1,8 @@
 """Reads and sets the options of pandas.
 
 They are read for every submission, which only pandas' private tables make fast enough.
+
+If a version of pandas lacks those tables, submissions fail, because results could otherwise differ unnoticed.
 """
 
 from __future__ import annotations
