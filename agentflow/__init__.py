@@ -12,11 +12,7 @@ import sys as _sys
 
 import lazy_loader as _lazy_loader
 
-from agentflow._compat import MovedModules as _MovedModules
-
 __version__ = "0.9.0"
-
-_sys.meta_path.insert(0, _MovedModules())
 
 _load, _, _public = _lazy_loader.attach_stub(__name__, __file__)
 

@@ -28,6 +28,7 @@ from secrets import token_hex
 from tempfile import SpooledTemporaryFile, TemporaryDirectory, gettempdir
 from typing import IO, Any
 
+from agentflow._util import stored_names
 from agentflow._util.system.forks import free_in_children
 from agentflow._util.system.git_ignore import GITIGNORE, ignore_in_git
 from agentflow._util.system.portable_files import make_folder
@@ -200,7 +201,7 @@ def _read_checked(files: UrlFiles, path: str, key: Key, size: int, checksum: int
         raise lost(key, f"is gone from {path}") from None
     if len(data) != size or zlib.crc32(data) != checksum:
         raise lost(key, f"has changed since it was written to {path}")
-    return pickle.loads(data)
+    return stored_names.loads(data)
 
 
 class DividedStore(ObjectStore):

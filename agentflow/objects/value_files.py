@@ -14,10 +14,11 @@ import os
 import pickle
 import struct
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from typing import IO, Any, Final, Protocol
 
+from agentflow._util import stored_names
 from agentflow._util.system.garbage import gc_paused
 from agentflow.errors import Unpicklable
 from agentflow.objects.lending import LARGE_BUFFER_BYTES
@@ -165,13 +166,13 @@ def split_value(data: Any, checked: bool) -> tuple[memoryview, list[memoryview]]
     return body[count * _BUFFER.size :], list(_buffers(whole, end, table, checked, magic))
 
 
-def unpickle(pickled: bytes | memoryview, buffers: Iterable[memoryview] = ()) -> Any:
+def unpickle(pickled: bytes | memoryview, buffers: Sequence[memoryview] = ()) -> Any:
     """Unpickle a value, or raise `Unpicklable` with an explanation of what this process lacks."""
     try:
         if len(pickled) < LARGE_BUFFER_BYTES:
-            return pickle.loads(pickled, buffers=buffers)
+            return stored_names.loads(pickled, buffers)
         with gc_paused():  # for many small containers, the collections would take longer than the unpickling
-            return pickle.loads(pickled, buffers=buffers)
+            return stored_names.loads(pickled, buffers)
     except (Damaged, MemoryError, Unpicklable):
         raise
     except ModuleNotFoundError as error:

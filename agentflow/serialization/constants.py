@@ -19,6 +19,7 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final
 
+from agentflow._util import stored_names
 from agentflow._util.system.forks import free_in_children
 from agentflow.serialization.numpy_nan import BufferCallback, NewPickler, dump_all, plain_dumps, plain_pickler
 
@@ -159,5 +160,5 @@ NO_CONSTANTS: Final = Constants()
 
 def _value_getter(pickled: bytes) -> Callable[[], Any]:
     """Return a function that gives the next value of some pickled `Constants` at each call."""
-    constants: Constants = pickle.loads(pickled)
+    constants: Constants = stored_names.loads(pickled)
     return iter(constants.values).__next__

@@ -22,6 +22,7 @@ from itertools import islice
 from types import BuiltinFunctionType, GetSetDescriptorType, MemberDescriptorType
 from typing import Any, Final, NamedTuple
 
+from agentflow._util import stored_names
 from agentflow.errors import AgentflowError, RemoteError, TaskFailed
 from agentflow.errors.http_replies import keep_reply
 from agentflow.errors.text_secrets import mask_secrets
@@ -83,7 +84,7 @@ def pack_exception(error: BaseException, *, with_outline: bool = False) -> bytes
 
 def unpack_exception(data: bytes) -> BaseException:
     """Rebuild an exception from the output of `pack_exception`."""
-    sent: list[_Sent] = pickle.loads(data)
+    sent: list[_Sent] = stored_names.loads(data)
     made: dict[int, BaseException] = {}
 
     def make(at: int) -> BaseException:

@@ -24,6 +24,7 @@ from contextlib import AbstractContextManager, suppress
 from contextvars import ContextVar
 from typing import Any, Protocol, TypeAlias, TypeVar, cast
 
+from agentflow._util import stored_names
 from agentflow._util.context_variables import setting
 from agentflow._util.patching import BORROWED
 from agentflow._util.system.garbage import gc_paused
@@ -77,9 +78,9 @@ class PickleLinks(Protocol):
 def unpack(data: bytes) -> Any:
     """Unpickle a value."""
     if len(data) < 1 << 16:
-        return pickle.loads(data)
+        return stored_names.loads(data)
     with gc_paused():  # the collector would search the new containers again and again
-        return pickle.loads(data)
+        return stored_names.loads(data)
 
 
 def unpack_call(data: bytes) -> Any:

@@ -25,15 +25,12 @@ from pathlib import Path
 from types import FunctionType
 from typing import Final, NamedTuple
 
-from agentflow._compat import MOVED_AFTER_0_5, MOVED_AFTER_0_9
 from agentflow._util.context_variables import setting
+from agentflow._util.stored_names import NAME_IN_KEYS
 from agentflow._util.system.packages import version_in_use
 from agentflow.execution.fingerprints.files import stamp_of
 from agentflow.executors.own_modules import module_attribute
 from agentflow.introspection.bytecode import nested_code
-
-_NAME_IN_KEYS: Final = {new: old for old, new in (MOVED_AFTER_0_9 | MOVED_AFTER_0_5).items()}
-"""A module of ours keeps its name in keys when it moves. Otherwise results that use it would be computed again."""
 
 
 class PackageVersion(NamedTuple):
@@ -61,7 +58,8 @@ def version_of(module: str) -> str:
     version = _version(module.partition(".")[0])
     if version.text != version.former and (met := _renamed.get()) is not None:
         met.add(version)
-    return f"{_NAME_IN_KEYS.get(module, module)} {version.former if _gives_former.get() else version.text}"
+    # A module of ours keeps its name in keys when it moves. Otherwise results that use it would be computed again.
+    return f"{NAME_IN_KEYS.get(module, module)} {version.former if _gives_former.get() else version.text}"
 
 
 def updated_version(recorded: str, created: float) -> str:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from agentflow._util import stored_names
 from agentflow._util.numeric import number
 from agentflow.core.scheduling.batch_sizes import BATCH_SIZE, checked_size
 from agentflow.core.scheduling.check_settings import brief, check_fields, hint, nearest, refuse
@@ -388,7 +389,7 @@ def resolve(name: str, functions: Functions) -> Any:
         return functions[name]
     module, _, path = name.partition(":")
     try:
-        found: Any = importlib.import_module(module)
+        found: Any = importlib.import_module(stored_names.MOVED.get(module, module))
         for part in path.split("."):
             found = getattr(found, part)
     except (ImportError, AttributeError, ValueError) as error:
