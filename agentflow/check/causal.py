@@ -5,12 +5,28 @@ each read returns the last of the writes to its key that are *visible* to it, in
 says which writes must be visible. Except under `causal+`, each process may have its own arbitration order, as in causal
 memory (Ahamad et al. 1995), so concurrent writes may be seen in different orders.
 
+The session guarantees make visible what those of Terry et al. (1994) do. Under `monotonic-writes` and
+`writes-follow-reads`, a read also must not return a write that precedes, in that sense, one that its process has read
+of the same key.
+
+A process's arbitration order keeps the order of every process's writes, and puts its own after those that it had read.
+Unlike Terry's, each guarantee assumes this much, so that to read a process's second write and then its first is to go
+back. The four guarantees ask it only within each key, and `writes-follow-reads` also puts every write after those that
+its writer had read. `causal` keeps the whole causal order. `causal+` demands one such order for all: that is the causal
+convergence of Bouajjani et al. (2017), which COPS provides.
+
+So `causal` accepts both causal convergence and causal memory, of which neither implies the other. Unlike the weakest
+model of Bouajjani et al., it forbids a process to read 1, 2 and 1 again. Likewise, `pram` accepts Lipton and Sandberg's
+PRAM (1988), and also a store whose last writer wins. Such a store can give b the history
+`w(x,2) r(z)=None r(y)=1 r(x)=2` while a does `w(z,1) w(x,1) w(y,1)`, which both classic models reject.
+
 If no value is written twice to a key, every read identifies its write, and the check needs no search (Bouajjani, Enea,
 Guerraoui and Hamza, "On verifying causal consistency", 2017). A read shows that all other visible writes to its key
 come before the one that it returned. The history is valid unless those *conflicts* close a cycle with the order of the
 processes and the reads, or a read of the initial value has a visible write.
 
-Each process's view is followed once, so the time is proportional to operations times processes.
+Each process's view is followed once, so the time is proportional to operations times processes. The concurrent
+operations of one process count as several processes.
 """
 
 from __future__ import annotations

@@ -257,7 +257,8 @@ class FencedTable:
     def create(self, conn: Connection) -> None:
         """Create the table if it is missing, or migrate it from an earlier format.
 
-        MySQL and MariaDB commit the transaction in which a table is created or changed.
+        MySQL and MariaDB commit the transaction in which a table is created or changed. There, a table without
+        transactions (MyISAM) is converted to InnoDB, which waits for the open transactions on it.
         """
         _create_table(_checked_connection(conn), self.table)
 

@@ -1,7 +1,13 @@
 """Checks append-only logs in the style of Kafka, whose offsets may be sparse.
 
 A poll may lag behind the sends for any length of time, but must not leave a gap between the offset that it asks for and
-the last one that it returns. Keys are compared as strings, because those of a JSON object always are.
+the last one that it returns. Keys are compared as strings, because those of a JSON object always are. The messages of a
+poll that ended with `fail` or `info` count only towards `duplicate`, `inconsistent-offsets` and `garbage-read`.
+
+Maelstrom records each call as one micro-operation. `[["send", key, message]]` returns `[["send", key, [offset, message]]]`,
+and `[["poll"]]` returns `[["poll", {key: [[offset, message], ...]}]]`, or `[["poll"]]` if it found nothing. Such a poll
+must continue where its client's last one ended. After `assign`, `crash` or a failed poll it may begin anywhere, and
+after an `assign` with `seek-to-beginning?` it begins at offset 0.
 """
 
 from __future__ import annotations

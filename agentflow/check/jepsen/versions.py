@@ -3,6 +3,11 @@
 Law: every edge holds in every execution that could explain the history, so a cycle is never a false alarm. The method is
 Elle's (Kingsbury and Alvaro 2020): each value is written once, so a read identifies its writer, and a list also shows
 the order of all earlier writes.
+
+A register shows less. It is known only that the initial value is first, that a write follows the value that its
+transaction read, and, for `strict-serializable`, that a write follows the values that existed before it began. At that
+level, a read of an unwritten value after a completed write to its key is garbage or stale, and so a violation, although
+elle-cli accepts its own example of this.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A coroutine advances only while the node handles an event, and coroutines run in the order in which they
 became runnable, so a run is as deterministic as one with plain callbacks. Sleeps and timeouts are ordinary
-timers of the node.
+timers of the node. Those that are due at the same instant fire in the order of their names.
 
 Invariant: a call ends once, by its first reply or by its timeout, and its number is never used again.
 """

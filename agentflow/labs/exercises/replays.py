@@ -1,6 +1,8 @@
 """Runs a test's scenario in the user's process, and warns if that is not the run that was graded.
 
-Law: the simulation of a failed test has a violated `check()`, from the time of the failure on.
+Law: the simulation of a failed test has a violated `check()`, from the time of the failure on. A rewind therefore
+removes the violation until the same run gets there again. If an assertion names no event, the last one before it is
+marked.
 """
 
 from __future__ import annotations

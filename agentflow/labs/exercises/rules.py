@@ -1,6 +1,7 @@
 """The safety rules of the labs as properties, for students' own simulations and searches.
 
-They run the code with which a testbed checks a graded run, and find the nodes by the names in the statements.
+They run the code with which a testbed checks a graded run, and find the nodes by the names in the statements. The
+rules for Raft and views need the whole run, so they cannot be called on one state.
 """
 
 from __future__ import annotations

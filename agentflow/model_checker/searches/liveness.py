@@ -3,6 +3,9 @@
 Every violation is confirmed by `Simulation.check`, on a run that the user can inspect. The walk stays within
 the pruned space and respects `off`; the simulation does neither, so it never mistakes their limits for a deadlock. A run in
 which a request leads into a pruned state is no counterexample, because `prune` may say when that request is allowed.
+
+A property that was true at the start must be true after the last event of the order, or become true again later. With
+`latency=`, the messages of the recovery take random times up to that bound, or all take the whole of it.
 """
 
 from __future__ import annotations

@@ -10,6 +10,10 @@ receiver. If one of them reacts to the message, the search starts again and keep
 
 Invariant: the combinations of node states in the groups are exactly those that `search` visits, because a silent step commutes
 with every step of another node. As there, a lost message is never delivered, so an inbox covers the smaller ones.
+
+This search proves the textbook Paxos with two proposers and a crash, Ricart-Agrawala with four nodes, and Raft's
+elections with three timeouts. It does not apply with `fifo`, `depth`, `deadlock`, `byzantine` or stages, if time passes
+or a property reads `state.messages`, or to nodes that retry without `timeouts=`.
 """
 
 from __future__ import annotations
