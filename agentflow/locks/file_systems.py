@@ -14,6 +14,8 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
+from agentflow._util.system.mounts import file_system
+
 LOCAL: Final = frozenset(
     {"tmpfs", "ramfs", "rootfs", "devtmpfs", "overlay", "aufs", "fuse.fuse-overlayfs", "zfs", "ecryptfs"}
 )
@@ -64,33 +66,6 @@ def is_shared(kind: str, known: str | None = None) -> bool | None:
         except OSError:
             return None
     return False if f"\t{kind}" in known.splitlines() else None
-
-
-def file_system(path: Path, mounts: str | None = None) -> str:
-    """Return the type of the file system that contains a path, or '' on systems other than Linux.
-
-    Examples
-    --------
-    >>> file_system(Path("/mnt/share/x"), "server:/s /mnt/share nfs4 rw 0 0")
-    'nfs4'
-    """
-    if mounts is None:
-        path = path.resolve()
-        path.parent.exists()  # triggers the automounter, if there is one
-        try:
-            mounts = Path("/proc/self/mounts").read_text(errors="replace")
-        except OSError:
-            return ""
-    best, kind = "", ""
-    for line in mounts.splitlines():
-        parts = line.split()
-        if len(parts) < 3:
-            continue
-        point = parts[1].replace("\\040", " ")
-        inside = path == Path(point) or Path(point) in path.parents
-        if inside and len(point) >= len(best):
-            best, kind = point, parts[2]
-    return kind
 
 
 def private_folder() -> str | None:

@@ -22,6 +22,7 @@ from typing import Final
 from agentflow._util.system import janitor
 from agentflow._util.system.forks import Process, free_in_children, this_process
 from agentflow._util.system.git_ignore import ignore_in_git
+from agentflow._util.system.mounts import file_system
 
 PREFIX: Final = "agentflow-values-"
 
@@ -115,12 +116,10 @@ def temporary_root() -> str:
 @functools.cache
 def _is_tmp_in_memory() -> bool:
     """Return whether /tmp is a tmpfs, as on many Linux desktops, while /var/tmp is on disk."""
-    if sys.platform != "linux" or not os.path.exists("/proc/mounts"):
-        return False
-    with open("/proc/mounts", encoding="utf-8", errors="replace") as mounts:
-        kinds = dict(line.split()[1:3] for line in mounts)
     return (
-        kinds.get("/tmp") == "tmpfs" and kinds.get("/var/tmp") != "tmpfs" and os.access("/var/tmp", os.W_OK)
+        file_system(Path("/tmp")) == "tmpfs"
+        and file_system(Path("/var/tmp")) != "tmpfs"
+        and os.access("/var/tmp", os.W_OK)
     )
 
 

@@ -7,7 +7,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import textwrap
 import time
 from datetime import timedelta
 from decimal import Decimal
@@ -275,13 +274,6 @@ def test_what_may_be_anybodys_disk_is_said_once(monkeypatch, tmp_path, kind, cap
     assert "two machines could then hold one lock" in said
 
 
-def test_the_file_system_is_that_of_the_file_itself_not_of_a_link_to_it(tmp_path):
-    (tmp_path / "link").symlink_to("/dev/shm")
-    assert file_systems.file_system(tmp_path / "link" / "locks.db") == file_systems.file_system(
-        Path("/dev/shm/locks.db")
-    )
-
-
 def test_a_clusters_own_file_lies_on_a_disk_of_this_machine(monkeypatch):
     monkeypatch.setattr(file_systems, "file_system", lambda path: "nfs4")
     assert file_systems.private_folder() == "/dev/shm"
@@ -364,19 +356,6 @@ def test_the_longest_and_the_strangest_durations_work_on_every_engine(url, key, 
 def test_a_duration_that_no_engine_takes_is_refused_at_once(tmp_path, field, span):
     with pytest.raises(InvalidConfig, match=field):
         DistributedLock(f"sqlite:///{tmp_path}/x.db", **{field: span})
-
-
-def test_the_innermost_mount_decides_and_blanks_in_its_name_are_read():
-    mounts = textwrap.dedent("""\
-        /dev/sda1 / ext4 rw 0 0
-        server:/home /home nfs4 rw 0 0
-        /dev/sdb1 /home/local\\040disk xfs rw 0 0
-    """)
-    kinds = [
-        sqlite_dialect.file_system(Path(path), mounts)
-        for path in ("/etc/x", "/home/me/x", "/home/local disk/x", "/homestead/x")
-    ]
-    assert kinds == ["ext4", "nfs4", "xfs", "ext4"]
 
 
 def test_a_later_change_of_folder_does_not_lead_to_another_lock(tmp_path, monkeypatch):

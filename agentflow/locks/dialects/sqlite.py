@@ -16,6 +16,7 @@ from urllib.parse import quote, unquote
 
 from sqlalchemy import text
 
+from agentflow._util.system.mounts import file_system
 from agentflow._util.system.paths import path_of
 from agentflow.errors import AgentflowError, InvalidConfig
 from agentflow.locks.dialects.base import (
@@ -26,7 +27,7 @@ from agentflow.locks.dialects.base import (
     no_table,
     unknown_table,
 )
-from agentflow.locks.file_systems import file_system, is_shared
+from agentflow.locks.file_systems import is_shared
 
 if TYPE_CHECKING:
     from sqlalchemy.engine import URL
