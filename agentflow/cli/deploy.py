@@ -74,8 +74,7 @@ def deploy(
     before = folder / MASTERS_FILE[target]
     if not plan.founders and before.is_file():
         # Masters that have left the cluster are ignored.
-        # The names are ASCII, so any code page will do for the rest.
-        manifest = read_text(before, field="out", fallback="latin-1")
+        manifest = read_text(before, field="out")
         known = [each for each in founders_in(manifest) if each in plan.master_names]
         plan = dataclasses.replace(plan, founders=tuple(known))
     files = image_files(plan, python=sys.version_info[:2], wheel=wheel.name if wheel else None)

@@ -6,7 +6,6 @@ that hold them.
 
 from __future__ import annotations
 
-import locale
 import os
 import re
 import tomllib
@@ -121,7 +120,7 @@ def read_settings(path: str | os.PathLike[str]) -> GitSettings:
     """
     file = path_of(path, "config").absolute()
     try:
-        text = _text_of(file)
+        text = read_text(file, field="config")
     except OSError as error:
         raise InvalidConfig(f"{file} cannot be read: {error.strerror}", field="config") from None
     try:
@@ -136,11 +135,6 @@ def read_settings(path: str | os.PathLike[str]) -> GitSettings:
         return _checked(found, file)
     except InvalidConfig as error:
         raise InvalidConfig(f"{file}: {error}", field="config") from None
-
-
-def _text_of(file: Path) -> str:
-    """Read the configuration or a secret. A file that is not Unicode is decoded with the locale's encoding."""
-    return read_text(file, field="config", fallback=locale.getencoding())
 
 
 def _field_advice(message: str) -> str:
@@ -204,7 +198,7 @@ def _secret(name: str, file: str, variable: str, config: Path) -> str:
         path = config.parent / path_of(file, f"{name}_file")
         where = str(path)
         try:
-            found = _text_of(path)
+            found = read_text(path, field="config")
         except OSError as error:
             raise InvalidConfig(f"the {name} cannot be read from {path}: {error.strerror}") from None
     found = trimmed(found)

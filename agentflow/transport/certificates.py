@@ -21,7 +21,7 @@ from agentflow._util.system.git_ignore import ignore_in_git
 from agentflow._util.system.paths import path_of
 from agentflow._util.system.portable_files import make_folder, sync_file, sync_folder
 from agentflow.errors import InvalidConfig
-from agentflow.user_files.text import read_text
+from agentflow.user_files.text import read_ascii
 
 if TYPE_CHECKING:
     from cryptography import x509
@@ -269,8 +269,8 @@ def read_cluster(authority: Path) -> str:
 
 def read_pem(path: Path) -> bytes:
     """Return a PEM file as ASCII with one final line break, whatever encoding an editor or shell has saved it in."""
-    # Only comments outside the blocks can have other characters.
-    return read_text(path, field="folder", fallback="latin-1").encode("ascii", "ignore").strip() + b"\n"
+    # Only comments outside the blocks can have other characters, and OpenSSL accepts them in any code page.
+    return read_ascii(path).encode().strip() + b"\n"
 
 
 def _holds_certificates(path: Path) -> bool:

@@ -1,13 +1,15 @@
 """Decodes the text files that users write.
 
-UTF-8, UTF-16 and UTF-32 are read, with or without a byte order mark, in any locale. A Windows code page cannot be
-identified from the bytes, so such a file is refused. Errors never quote the file: it may hold a secret.
+UTF-8 is read in any locale, and so are UTF-16 and UTF-32 with a byte order mark. Any other encoding, such as a Windows
+code page, could only be guessed, so such a file is refused. Errors never quote the file: it may hold a secret.
+
+The encoding comes from `json.detect_encoding`, which `json.loads` applies to bytes. It looks only at the first four,
+so unlike a statistical detector it cannot reject valid text for its unusual characters.
 """
 
 from __future__ import annotations
 
-import codecs
-import contextlib
+import json
 import re
 import unicodedata
 from pathlib import Path
@@ -15,27 +17,9 @@ from typing import Final
 
 from agentflow.errors import InvalidConfig
 
-_MARKS: Final = (
-    # The mark of UTF-32-LE begins with that of UTF-16-LE.
-    (codecs.BOM_UTF32_LE, "utf-32-le"),
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-)
-_ZEROS: Final = (
-    (rb"[^\0]\0\0\0", "utf-32-le"),
-    (rb"\0\0\0[^\0]", "utf-32-be"),
-    (rb"[^\0]\0", "utf-16-le"),
-    (rb"\0[^\0]", "utf-16-be"),
-)
-"""How an ASCII character at the start of a file looks in each encoding (RFC 4627, section 3)."""
+_ENCODINGS: Final = ("utf-8", "utf-8-sig", "utf-16", "utf-32")
+"""The accepted results of `json.detect_encoding`. The others are guesses from NUL bytes, which binary files have too."""
 
-_DOCUMENTS: Final = {
-    b"PK\x03\x04": "a zip archive or an Office document",
-    b"\xd0\xcf\x11\xe0": "an Office document",
-    b"{\\rtf": "a rich text (RTF) document",
-    b"%PDF-": "a PDF document",
-}
 _INVISIBLE: Final = "\ufeff\u200b\u200e\u200f\u2060"
 """Zero-width characters that occur in pasted text, and that `str.strip` does not remove."""
 
@@ -43,6 +27,7 @@ _FILE_ADVICE: Final = (
     (r"\s*\Z", "the file is empty"),
     (r"\s*```", "it begins with a Markdown code fence; remove the lines with ```"),
     (r"\s*<[!?a-zA-Z]", "it is HTML or XML; if it was downloaded, download the raw file"),
+    (r"\{\\rtf", "it is a rich text (RTF) document; save it as plain text"),
     (r"version https://git-lfs", "it is a Git LFS pointer; run `git lfs pull`"),
 )
 _LINE_ADVICE: Final = (
@@ -54,7 +39,7 @@ _LINE_ADVICE: Final = (
 )
 
 
-def read_text(path: Path, *, field: str, fallback: str | None = None) -> str:
+def read_text(path: Path, *, field: str) -> str:
     r"""Read a text file, with `\n` for every kind of line end. See `decode` for the parameters.
 
     Raises
@@ -64,10 +49,21 @@ def read_text(path: Path, *, field: str, fallback: str | None = None) -> str:
     OSError
         If it cannot be read.
     """
-    return re.sub(r"\r+\n|\r", "\n", decode(path.read_bytes(), str(path), field=field, fallback=fallback))
+    return _with_unix_line_ends(decode(path.read_bytes(), str(path), field=field))
 
 
-def decode(data: bytes, label: str, *, field: str, fallback: str | None = None) -> str:
+def read_ascii(path: Path) -> str:
+    """Read only the ASCII characters of a file, for a format such as PEM in which no others have a meaning."""
+    data = path.read_bytes()
+    text = data.decode(json.detect_encoding(data), "ignore")
+    return _with_unix_line_ends(text.encode("ascii", "ignore").decode())
+
+
+def _with_unix_line_ends(text: str) -> str:
+    return re.sub(r"\r+\n|\r", "\n", text)
+
+
+def decode(data: bytes, label: str, *, field: str) -> str:
     """Return the text of a file, without a byte order mark.
 
     Parameters
@@ -76,39 +72,35 @@ def decode(data: bytes, label: str, *, field: str, fallback: str | None = None) 
         The content of the file.
     label, field : str
         The names of the file and of the argument that gave it, for the error.
-    fallback : str, optional
-        The encoding of a file that is not Unicode.
 
     Examples
     --------
-    >>> {decode("Größe".encode(name), "f", field="path") for name in ("utf-8-sig", "utf-16", "utf-16-be")}
+    >>> {decode("Größe".encode(name), "f", field="path") for name in ("utf-8", "utf-8-sig", "utf-16")}
     {'Größe'}
     """
-    for start, kind in _DOCUMENTS.items():
-        if data.startswith(start):
-            raise InvalidConfig(f"{label} is {kind}; save it as plain text in UTF-8", field=field)
-    encoding = wide_encoding(data) or "utf-8"
+    encoding = json.detect_encoding(data)
+    if encoding not in _ENCODINGS:
+        raise _not_text(label, line=1, field=field)
     try:
-        text = data.decode(encoding, "surrogatepass")
+        # A tool that took the mark for text may have saved it with a second one.
+        return data.decode(encoding, "surrogatepass").lstrip("\ufeff")
     except UnicodeDecodeError as error:
-        is_marked = encoding != "utf-8" or data.startswith(codecs.BOM_UTF8)
-        if fallback is not None and not is_marked:
-            with contextlib.suppress(UnicodeDecodeError):  # The error below covers both encodings.
-                return data.decode(fallback)
-        line = data[: error.start].decode(encoding, "replace").count("\n") + 1
-        cause = "cut off or mixes encodings" if is_marked else 'in a Windows code page ("ANSI")'
-        raise InvalidConfig(
-            f"{label} is not valid {encoding} in line {line}: it is probably {cause}; save it as UTF-8",
-            field=field,
-        ) from None
-    return text.lstrip("\ufeff")
+        before = error.object[: error.start].decode(error.encoding, "surrogatepass")
+        raise _not_text(label, line=before.count("\n") + 1, field=field) from None
+
+
+def _not_text(label: str, *, line: int, field: str) -> InvalidConfig:
+    return InvalidConfig(
+        f'{label} is not UTF-8 text (line {line}): it may be in a Windows code page ("ANSI"), in UTF-16 without a byte '
+        'order mark, damaged, compressed or binary; save it as plain text in UTF-8 (in Excel, as "CSV UTF-8")',
+        field=field,
+    )
 
 
 def wide_encoding(data: bytes) -> str | None:
-    """Return the encoding of a file in UTF-16 or UTF-32, and None for any other."""
-    marked = (name for mark, name in _MARKS if data.startswith(mark))
-    unmarked = (name for zeros, name in _ZEROS if re.match(zeros, data))
-    return next(marked, None) or next(unmarked, None)
+    """Return the encoding of a file in UTF-16 or UTF-32, which Python and OpenSSL cannot load, and None for any other."""
+    encoding = json.detect_encoding(data)
+    return None if encoding.startswith("utf-8") else encoding
 
 
 def trimmed(text: str) -> str:

@@ -93,7 +93,7 @@ def test_a_file_that_is_not_there_is_named(tmp_path):
         read_settings(tmp_path / "nothing.toml")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-be"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_settings_and_secrets_are_read_as_editors_and_shells_save_them(read, tmp_path, encoding):
     text = GOOD.replace('secret_env = "HOOK_SECRET"', 'secret_file = "token"').replace("release", "größe")
     (tmp_path / "git.toml").write_text(text, encoding, newline="\r\n")
@@ -105,7 +105,11 @@ def test_settings_and_secrets_are_read_as_editors_and_shells_save_them(read, tmp
 
 @pytest.mark.parametrize(
     ("data", "said"),
-    [(b"\xef\xbb\xbf\r\n", "is empty"), (b"t0ken" + "\n".encode("utf-16-le"), "mixes encodings")],
+    [
+        (b"\xef\xbb\xbf\r\n", "is empty"),
+        (b"t0ken" + "\n".encode("utf-16-le"), "mixes encodings"),
+        ("t0kenß".encode("cp1252"), "token is not UTF-8 text"),
+    ],
 )
 def test_a_damaged_secret_is_refused_and_not_shown(read, tmp_path, data, said):
     (tmp_path / "token").write_bytes(data)

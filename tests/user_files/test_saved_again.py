@@ -32,6 +32,17 @@ def test_an_authority_and_the_secrets_of_its_nodes_are_read_in_any_encoding(tmp_
     assert json.loads(secrets_of(nodes)) == secrets
 
 
+def test_trusted_authorities_with_a_comment_in_a_code_page_survive_a_renewal(tmp_path):
+    make_authority(tmp_path / "authority", "lab")
+    issue(tmp_path / "authority", tmp_path / "w1", "w1", Role.WORKER)
+    trusted = tmp_path / "w1" / "ca.pem"
+    commented = "# Universität\n".encode("cp1252") + trusted.read_bytes()
+    trusted.write_bytes(commented)
+    issue(tmp_path / "authority", tmp_path / "w1", "w1", Role.WORKER)
+    assert trusted.read_bytes() == commented
+    assert Credentials(tmp_path / "w1").name == "w1"
+
+
 def test_a_key_in_utf_16_is_refused_by_name(tmp_path):
     make_authority(tmp_path / "authority", "lab")
     issue(tmp_path / "authority", tmp_path / "w1", "w1", Role.WORKER)

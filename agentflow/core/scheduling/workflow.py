@@ -697,7 +697,7 @@ class Workflow(Viewable, SuggestsNames):
         Parameters
         ----------
         path : path, open file, bytes or dict
-            The JSON file, optionally compressed with gzip, bzip2, xz or zip, or its contents. `~` is expanded.
+            The JSON file or its contents. A `.gz`, `.bz2`, `.xz` or `.zip` file is decompressed, and `~` is expanded.
         scale : float
             Each task sleeps for its recorded runtime times this; with 0 it does nothing. Its estimated duration
             is the recorded one, whatever the scale. In a `Simulation` it sleeps in virtual time, and with 0

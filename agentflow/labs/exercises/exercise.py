@@ -298,8 +298,7 @@ def seeds_in(path: Any) -> tuple[int, ...]:
         return ()
     file = path_of(named, "seeds")
     try:
-        # Only comments can have other characters than ASCII, so any code page will do.
-        text = read_text(file, field="seeds", fallback="latin-1")
+        text = read_text(file, field="seeds")
     except OSError as error:
         raise InvalidConfig(f"the seeds cannot be read from {file}: {error}", field="seeds") from None
     words = [word for part in re.split(r"[\s,;]", re.sub(r"#.*", "", text)) if (word := trimmed(part))]

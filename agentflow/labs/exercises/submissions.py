@@ -187,10 +187,7 @@ def cells_of(file: Path) -> tuple[list[str], str]:
     if suffix not in (".ipynb", ".py", *_TEXT):
         return [], unsupported
     try:
-        # Python files of Windows editors may be in a code page, which matters only to comments and strings.
-        text = decode(
-            file.read_bytes(), "it", field="folder", fallback="latin-1" if suffix == ".py" else None
-        )
+        text = decode(file.read_bytes(), "it", field="folder")
     except OSError as error:
         return [], f"it cannot be read: {error.strerror}"
     except InvalidConfig as error:

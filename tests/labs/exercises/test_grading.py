@@ -185,7 +185,7 @@ def test_a_solution_in_another_kind_of_file_earns_its_points_once(tmp_path):
     files = {
         "ann/scratch.ipynb": notebook(" "),
         "ann/report.pdf": "%PDF-",
-        "ann/clock.PY": exported.replace("\n", "\r\n").encode("cp1252"),
+        "ann/clock.PY": exported.replace("\n", "\r\n").encode("utf-16"),
         "ann/copy.py": SOLUTION,
         "ben.zip": archive(
             {

@@ -1,12 +1,10 @@
-"""Reads JSON from a path, an open file or bytes, optionally compressed, in any Unicode encoding.
+"""Reads JSON from a path, an open file, bytes or text. A file is decompressed if its suffix says so.
 
 Errors name the file and the reason. A missing file raises `FileNotFoundError`.
 """
 
 from __future__ import annotations
 
-import codecs
-import contextlib
 import io
 import json
 import re
@@ -14,13 +12,11 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
 from agentflow.core.scheduling.check_settings import brief
 from agentflow.errors import InvalidConfig
 from agentflow.user_files.text import decode, syntax_advice
 
-_PACKED: Final = (".gz", ".bz2", ".xz", ".zip", ".zst")
+_COMPRESSED: Final = (".gz", ".bz2", ".xz", ".zip")
 
 
 def read_json(source: Any) -> tuple[Any, str]:
@@ -38,36 +34,24 @@ def read_json(source: Any) -> tuple[Any, str]:
     """
     if isinstance(source, Mapping):
         return source, str(source.get("name") or "the trace")
-    data, label = _bytes_of(source)
-    text = decode(_unpacked(data, label), f"{label} is not a JSON file that can be read: it", field="path")
+    data, name = _bytes_of(source)
+    text = decode(data, name, field="path")
     try:
-        return msgspec.json.decode(text), label
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        try:
-            return json.loads(text), label  # Unlike msgspec, it accepts NaN and reports the line of an error.
-        except (ValueError, RecursionError) as error:
-            raise InvalidConfig(
-                f"{label} is not a JSON file: {error}{syntax_advice(text, error)}", field="path"
-            ) from None
+        return json.loads(text), _stem(Path(name))
+    except (ValueError, RecursionError) as error:
+        raise InvalidConfig(
+            f"{name} is not a JSON file: {error}{syntax_advice(text, error)}", field="path"
+        ) from None
 
 
 def _bytes_of(source: Any) -> tuple[bytes, str]:
+    """Return the decompressed contents of a source, and its path or a description."""
     if isinstance(source, bytes | bytearray | memoryview):
         return bytes(source), "the file"
     if callable(getattr(source, "read", None)):
         name = getattr(source, "name", None)
-        label = _stem(Path(name)) if isinstance(name, str) else "the file"
-        try:
-            data = source.read()
-        except UnicodeError as error:
-            raise InvalidConfig(
-                f"{label} is not in the encoding that it was opened with ({error}); pass its path, or open it "
-                "with mode 'rb'",
-                field="path",
-            ) from None
-        if not isinstance(data, str | bytes):
-            raise InvalidConfig(f"{source!r} gives neither text nor bytes when it is read", field="path")
-        return _as_saved(data, getattr(source, "encoding", None)) if isinstance(data, str) else data, label
+        name = name if isinstance(name, str) else "the file"
+        return _read(source, name), name
     if isinstance(source, str):
         if re.match(r"[a-zA-Z][\w+.-]+://", source):
             raise InvalidConfig(
@@ -84,43 +68,53 @@ def _bytes_of(source: Any) -> tuple[bytes, str]:
     path = Path(source).expanduser()
     if path.is_dir():
         raise InvalidConfig(f"{path} is a folder; name the file in it", field="path")
-    return path.read_bytes(), _stem(path)
+    return _decompressed(path.read_bytes(), str(path)), str(path)
 
 
-def _as_saved(text: str, encoding: str | None) -> bytes:
-    """Encode the text of an open file, undoing the code page with which `open` misreads UTF-8 on Windows."""
-    with contextlib.suppress(UnicodeError):  # The file is not UTF-8, so the code page was right.
-        if encoding is not None and not codecs.lookup(encoding).name.startswith("utf"):
-            text = text.encode(encoding).decode("utf-8")
-    return text.encode("utf-8", "surrogatepass")
+def _read(file: Any, name: str) -> bytes:
+    """Return the decompressed contents of an open file."""
+    try:
+        data = file.read()
+        if isinstance(data, str):
+            # Back to the bytes that were saved: by default, `open` on Windows misreads UTF-8 as a code page.
+            return data.encode(getattr(file, "encoding", None) or "utf-8", "surrogatepass")
+    except UnicodeError as error:
+        raise InvalidConfig(
+            f"{name} is not in the encoding that it was opened with ({error}); pass its path, or open it "
+            "with mode 'rb'",
+            field="path",
+        ) from None
+    if not isinstance(data, bytes):
+        raise InvalidConfig(f"{file!r} gives neither text nor bytes when it is read", field="path")
+    # A file from `gzip.open` has the suffix in its name too, but is decompressed already.
+    is_from_open = isinstance(file, io.BufferedReader | io.BufferedRandom | io.FileIO)
+    return _decompressed(data, name) if is_from_open else data
 
 
 def _stem(path: Path) -> str:
-    return path.with_suffix("").stem if path.suffix in _PACKED else path.stem
+    return path.with_suffix("").stem if path.suffix in _COMPRESSED else path.stem
 
 
-def _unpacked(data: bytes, label: str) -> bytes:
-    """Decompress data if it starts with a known magic number, regardless of the file name."""
-    unpack: Callable[[bytes], bytes]
-    if data.startswith(b"\x1f\x8b"):
-        from gzip import decompress as unpack
-    elif data.startswith(b"BZh"):
-        from bz2 import decompress as unpack
-    elif data.startswith(b"\xfd7zXZ\x00"):
-        from lzma import decompress as unpack
-    elif data.startswith(b"PK\x03\x04"):
-        unpack = _unzip
-    elif data.startswith(b"\x28\xb5\x2f\xfd"):
-        raise InvalidConfig(
-            f"{label} is compressed with zstd; decompress it first with `unzstd FILE`", field="path"
-        )
+def _decompressed(data: bytes, name: str) -> bytes:
+    suffix = Path(name).suffix.lower()
+    decompress: Callable[[bytes], bytes]
+    # Imported on use, because Python can be built without bz2 and lzma.
+    if suffix == ".gz":
+        from gzip import decompress
+    elif suffix == ".bz2":
+        from bz2 import decompress
+    elif suffix == ".xz":
+        from lzma import decompress
+    elif suffix == ".zip":
+        decompress = _unzip
     else:
         return data
     try:
-        return unpack(data)
+        return decompress(data)
     except Exception as error:  # each library raises its own exception types
         raise InvalidConfig(
-            f"{label} is compressed, and cannot be decompressed: {error}", field="path"
+            f"{name} cannot be decompressed: {error}; if it is not a {suffix} file, correct its suffix",
+            field="path",
         ) from None
 
 

@@ -34,7 +34,6 @@ FILES = {
     "packed.json.bz2": bz2.compress(RAW),
     "packed.json.xz": lzma.compress(RAW),
     "packed.zip": archive("a.json", "__MACOSX/a.json", "readme.txt"),
-    "renamed.json": gzip.compress(RAW),
 }
 
 
@@ -46,7 +45,19 @@ def test_the_same_is_read_in_every_packing_and_encoding(tmp_path, name):
     assert read_json(path) == read_json(str(path)) == (HELD, label)
     with path.open("rb") as file:
         assert read_json(file) == (HELD, label)
-    assert read_json(FILES[name])[0] == HELD
+
+
+@pytest.mark.parametrize("name", ["plain.json", "bom.json", "utf16.json", "utf32.json"])
+def test_bytes_are_read_like_a_file(name):
+    assert read_json(FILES[name]) == read_json(io.BytesIO(FILES[name])) == (HELD, "the file")
+
+
+@pytest.mark.parametrize("mode", ["rb", "rt"])
+def test_a_file_from_gzip_open_is_not_decompressed_twice(tmp_path, mode):
+    path = tmp_path / "packed.json.gz"
+    path.write_bytes(FILES[path.name])
+    with gzip.open(path, mode) as file:
+        assert read_json(file) == (HELD, "packed")
 
 
 def test_text_and_files_opened_as_text_are_read_too(tmp_path):
@@ -57,23 +68,26 @@ def test_text_and_files_opened_as_text_are_read_too(tmp_path):
     assert read_json(TEXT)[0] == read_json(io.StringIO(TEXT))[0] == HELD
 
 
-@pytest.mark.parametrize(
-    ("data", "said"),
-    [
-        (b"", "is not a JSON file"),
-        (RAW[:20], "is not a JSON file"),
-        (TEXT.encode("latin-1"), "is not a JSON file.*utf-8"),
-        (gzip.compress(RAW)[:-9], "is compressed, and cannot be decompressed"),
-        (lzma.compress(RAW)[:-9], "is compressed, and cannot be decompressed"),
-        (archive("a.json", "b.json"), "2 JSON files"),
-        (b"\x28\xb5\x2f\xfdrest", "zstd"),
-    ],
-    ids=["empty", "cut", "latin-1", "cut gzip", "cut xz", "two in a zip", "zstd"],
-)
-def test_what_cannot_be_read_is_refused_with_the_file_and_the_reason(tmp_path, data, said):
-    path = tmp_path / "mine.json"
+REFUSED = {
+    "empty.json": (b"", "is not a JSON file"),
+    "cut.json": (RAW[:20], "is not a JSON file"),
+    "latin.json": (TEXT.encode("latin-1"), "is not UTF-8 text"),
+    "unmarked.json": (TEXT.encode("utf-16-le"), "is not UTF-8 text"),
+    "renamed.json": (gzip.compress(RAW), "is not UTF-8 text.*compressed"),
+    "other.json.zst": (b"\x28\xb5\x2f\xfdrest", "is not UTF-8 text.*compressed"),
+    "plain.json.gz": (RAW, "cannot be decompressed.*correct its suffix"),
+    "cut.json.gz": (gzip.compress(RAW)[:-9], "cannot be decompressed"),
+    "cut.json.xz": (lzma.compress(RAW)[:-9], "cannot be decompressed"),
+    "two.zip": (archive("a.json", "b.json"), "cannot be decompressed.*2 JSON files"),
+}
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_what_cannot_be_read_is_refused_with_the_file_and_the_reason(tmp_path, name):
+    data, said = REFUSED[name]
+    path = tmp_path / name
     path.write_bytes(data)
-    with pytest.raises(InvalidConfig, match=f"mine.*{said}"):
+    with pytest.raises(InvalidConfig, match=f"{name} {said}"):
         read_json(path)
 
 
@@ -97,6 +111,6 @@ def test_a_file_opened_in_the_wrong_encoding_is_refused_with_the_next_step():
         read_json(io.TextIOWrapper(io.BytesIO(FILES["utf16.json"]), "utf-8"))
 
 
-@pytest.mark.parametrize("saved", ["utf-8", "utf-8-sig", "cp1252"])
+@pytest.mark.parametrize("saved", ["utf-8", "utf-8-sig"])
 def test_a_file_opened_with_the_default_encoding_of_windows_keeps_its_accents(saved):
     assert read_json(io.TextIOWrapper(io.BytesIO(TEXT.encode(saved)), "cp1252"))[0] == HELD
