@@ -102,7 +102,7 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     Any thread may use it, also a task's.
 
     The end of its `with` block, or of the script, waits for the unfinished runs, except for those that you have cancelled
-    or stopped reading. It raises `TimedOut` if they lack a quorum, a worker or running time, and `TaskFailed` for a
+    or stopped reading. It raises `TimedOut` if they lack a quorum or a worker or `speed` is 0, and `TaskFailed` for a
     failure that you have not read, unless a variable holds the run. An exception and `close` leave at once.
 
     Parameters

@@ -115,7 +115,11 @@ def test_the_server_trusts_the_quickstart_renders_the_manual_and_takes_jupyterla
                 expect(page.locator(".jp-MarkdownViewer h1")).to_contain_text("Architecture")
                 for name, link, heading in [
                     ("guide/views.md", "[href$='s-card']", "A task's card"),
-                    ("guide/reference/formats.md", "[href$='#Files-of-release-0.5']", "Files of release 0.5"),
+                    (
+                        "guide/reference/formats.md",
+                        "[href$='#The-format-of-a-backup']",
+                        "The format of a backup",
+                    ),
                 ]:
                     page.goto(f"http://127.0.0.1:{port}/lab/tree/{name}?reset", timeout=SOON_MS)
                     page.locator(f"a{link}:visible").first.click(timeout=SOON_MS)

@@ -20,7 +20,7 @@ from agentflow.observe.explaining.snapshot import ClusterSnapshot
 
 
 def are_stuck(snapshot: ClusterSnapshot, runs: Iterable[RunId]) -> bool:
-    """Return whether these runs, and those that they wait for, all lack running time, a quorum or a worker."""
+    """Return whether these runs, and those that they wait for, all lack a quorum, a worker or a running clock."""
     if snapshot.speed == 0 or snapshot.loses_all_messages():
         return True
     if not snapshot.has_quorum():
