@@ -12,7 +12,7 @@ import sys as _sys
 
 import lazy_loader as _lazy_loader
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 _load, _, _public = _lazy_loader.attach_stub(__name__, __file__)
 
