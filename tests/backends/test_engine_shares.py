@@ -12,6 +12,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.executors.adapter import Capacity
 
 DASK = Capacity(calls=2, depth=4, backlog=100)
@@ -19,8 +20,13 @@ DASK = Capacity(calls=2, depth=4, backlog=100)
 
 def plane_with(count, options):
     plane, names = Plane(), tuple(map(str, range(count)))
-    workers = RegisterWorker("far", 1, group="far", slots=8, engine=EngineOffer(2)), RegisterWorker("near", 1)
-    run = SubmitRun(key="", name="flow", ids=names, dependencies=((),) * count, options=(options,))
+    workers = (
+        RegisterWorker("far", 1, group="far", prefers_group=True, slots=8, engine=EngineOffer(2)),
+        RegisterWorker("near", 1),
+    )
+    run = SubmitRun(
+        key="", name="flow", ids=names, dependencies=((),) * count, options=(options,), rules=RULES
+    )
     plane.apply(Batch(1.0, (*workers, ClientOp("client", 1, 1, run))))
     return plane
 

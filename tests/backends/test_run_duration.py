@@ -18,6 +18,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 
 
 @pytest.mark.parametrize("last_retries_everything", [False, True])
@@ -37,7 +38,8 @@ def test_a_map_pauses_from_each_cancellation_to_its_retry(seed, last_retries_eve
         plane.apply(Batch(at, (Report.of("w", 1, [completed]),)))
 
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True),)))
-    send(SubmitRun("", "map", (), ((),) * 8000, (TaskOptions(),), stem="f"))
+    size = 8 * RULES.max_tasks  # the map must outlast the batches before both cancellations
+    send(SubmitRun("", "map", (), ((),) * size, (TaskOptions(),), stem="f", rules=RULES))
     run, pauses = plane.runs["run-1"], []
     for everything in (False, last_retries_everything):
         for _ in range(rng.choice([3, 4])):

@@ -16,6 +16,7 @@ from agentflow.backup.tables import read_disks
 from agentflow.backup.taking import back_up_home
 from agentflow.cli.backups import run_recover, run_restore
 from agentflow.core.control.commands import Batch, ClientOp, RegisterWorker, SubmitRun, TaskOptions, encode
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import replayed
 from agentflow.core.nodes.standing import Standing
@@ -30,7 +31,9 @@ MASTERS = ("master-1", "master-2", "master-3")
 
 
 def submission(number, term=1):
-    command = SubmitRun(f"key-{number}", "flow", ("a",), ((),), (TaskOptions(),), payload=f"key-{number}")
+    command = SubmitRun(
+        f"key-{number}", "flow", ("a",), ((),), (TaskOptions(),), payload=f"key-{number}", rules=RULES
+    )
     ops = (RegisterWorker("worker-1", 9), ClientOp("c", number, 0, command))
     return Entry(number, term, encode(Batch(0.0, ops)))
 

@@ -21,6 +21,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.raft import ConfState
 
@@ -62,7 +63,14 @@ class BusyCluster:
         key = f"key-{choice}"
         if key not in self.plane.run_of_key:
             command = SubmitRun(
-                key, "flow", ("a", "b"), ((), (0,)), (TaskOptions(),), payload=key, sources=sources
+                key,
+                "flow",
+                ("a", "b"),
+                ((), (0,)),
+                (TaskOptions(),),
+                payload=key,
+                sources=sources,
+                rules=RULES,
             )
             self.store["payload", key] = self.command(command).encode()
 

@@ -1,5 +1,9 @@
-"""What runs on a cluster and the public queue and registry serve the same tasks, in one order, on the same workers."""
+"""What runs on a cluster and the public queue and registry serve the same tasks, in one order, on the same workers.
 
+They differ only in how tasks of different priorities age: a cluster lets its priorities take turns.
+"""
+
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -15,6 +19,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.scheduling import (
     HealthCheckConfig,
     PriorityTaskQueue,
@@ -49,7 +54,9 @@ class Cluster:
         options = tuple(
             TaskOptions(priority=priority, retries=retries) for priority, retries in tasks.values()
         )
-        work = SubmitRun("", "flow", tuple(tasks), ((),) * len(tasks), options, tuple(range(len(tasks))))
+        work = SubmitRun(
+            "", "flow", tuple(tasks), ((),) * len(tasks), options, tuple(range(len(tasks))), rules=RULES
+        )
         return self.apply(now, ClientOp("c", self.number, 1, work))
 
     def end(self, now, task, fails):
@@ -96,21 +103,28 @@ WORKERS = st.lists(
     min_size=1,
     max_size=3,
 )
-TASKS = st.lists(st.tuples(st.sampled_from(TaskPriority), st.integers(0, 2)), min_size=1, max_size=6)
 
 
+@pytest.mark.parametrize(
+    ("priorities", "steps"),
+    [([TaskPriority.MEDIUM], [0.0, 0.0, 0.25, 5.0, 30.0]), (list(TaskPriority), [0.0])],
+    ids=["one priority as time passes", "all priorities at one time"],
+)
 @settings(max_examples=60, deadline=None)
-@given(st.data(), WORKERS)
-def test_both_schedulers_serve_in_the_same_order(data, offers):
+@given(data=st.data(), offers=WORKERS)
+def test_both_schedulers_serve_in_the_same_order(priorities, steps, data, offers):
+    submissions = st.lists(st.tuples(st.sampled_from(priorities), st.integers(0, 2)), min_size=1, max_size=6)
     workers = {f"worker-{i}": offer for i, offer in enumerate(offers)}
     cluster, by_hand = Cluster(workers), ByHand(workers)
     now, made = 0.0, 0
     for _ in range(data.draw(st.integers(1, 25))):
-        now += data.draw(st.sampled_from([0.0, 0.0, 0.25, 5.0, 30.0]))
+        now += data.draw(st.sampled_from(steps))
         if cluster.running and data.draw(st.booleans()):
             task, fails = data.draw(st.sampled_from(sorted(cluster.running))), data.draw(st.booleans())
             assert cluster.end(now, task, fails) == by_hand.end(now, task, fails)
         else:
-            tasks = {f"t{made + i}": (int(p), retries) for i, (p, retries) in enumerate(data.draw(TASKS))}
+            tasks = {
+                f"t{made + i}": (int(p), retries) for i, (p, retries) in enumerate(data.draw(submissions))
+            }
             made += len(tasks)
             assert cluster.submit(now, tasks) == by_hand.submit(now, tasks)

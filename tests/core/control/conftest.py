@@ -15,6 +15,7 @@ from agentflow.core.control.commands import (
     encode,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import load, save
 
@@ -48,9 +49,13 @@ class Bench:
 
     def workers(self, count=1, slots=4, **more):
         for i in range(count):
-            self.apply(RegisterWorker(f"worker-{i + 1}", 1, slots=slots, **more))
+            self.register(f"worker-{i + 1}", slots=slots, **more)
 
-    def submit(self, tasks, options=None, key="", at=None, **more):
+    def register(self, worker, epoch=1, group="default", **more):
+        """Register a worker as a cluster does: the worker of a group prefers the tasks of that group."""
+        self.apply(RegisterWorker(worker, epoch, group, prefers_group=group != "default", **more))
+
+    def submit(self, tasks, options=None, key="", at=None, rules=RULES, **more):
         """Submit tasks given as {id: [dependency ids]}, with options by id."""
         ids = list(tasks)
         at_of = {task: i for i, task in enumerate(ids)}
@@ -62,6 +67,7 @@ class Bench:
                 dependencies=tuple(tuple(at_of[d] for d in deps) for deps in tasks.values()),
                 options=tuple((options or {}).get(task, TaskOptions()) for task in ids),
                 option_of=tuple(range(len(ids))),
+                rules=rules,
                 **more,
             ),
             at=at,

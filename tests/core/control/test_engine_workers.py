@@ -10,7 +10,6 @@ from agentflow.core.control.commands import (
     Settlement,
     TaskOptions,
 )
-from agentflow.core.control.rules import RULES
 
 ON_GPU = TaskOptions(resources=(("GPU", 1.0),))
 
@@ -31,7 +30,7 @@ def finish(bench, starts, secs=0.001):
 def test_batches_are_sized_for_the_calls_that_the_engine_runs_and_not_for_its_queue(bench):
     sizes = []
     for name, engine in (("many", EngineOffer(100)), ("two", EngineOffer(2))):
-        bench.apply(RegisterWorker(name, 1, group=name, slots=100, engine=engine))
+        bench.register(name, 1, group=name, slots=100, engine=engine)
         tasks = {f"t{i}": [] for i in range(300)}
         bench.submit(tasks, dict.fromkeys(tasks, TaskOptions(group=name)), key=name)
         ends = [Completion(each.attempt, Settlement.COMPLETED, 0.0, 0.01) for each in bench.take()]
@@ -67,7 +66,7 @@ def test_values_that_are_lost_together_are_recomputed_together_if_the_run_needs_
     bench.workers(slots=1)
     tasks = {"spare": [], "a": [], "b": [], "c": [], "read spare": ["spare"], "all": ["a", "b", "c"]}
     tasks |= {f"again {name}": [name, "all", "read spare"] for name in "abc"}
-    bench.submit(tasks, rules=RULES)
+    bench.submit(tasks)
     started = []
     while starts := bench.take():
         (start,) = starts

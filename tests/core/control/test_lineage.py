@@ -163,7 +163,7 @@ def test_all_values_of_a_run_descend_from_one_execution_of_each_task(bench, seed
 
 def test_the_largest_value_is_released_first(bench):
     bench.workers()
-    run = bench.submit({"a": [], "b": ["a"], "c": ["b"], "d": ["c"]}, keep=(3,), budget=100, rules=RULES)
+    run = bench.submit({"a": [], "b": ["a"], "c": ["b"], "d": ["c"]}, keep=(3,), budget=100)
     for size in (1, 90, 20, 1):
         bench.report(*bench.take(), bytes=size)
     assert list(bench.plane.runs[run].released) == [1]
@@ -171,7 +171,7 @@ def test_the_largest_value_is_released_first(bench):
 
 def test_a_retry_of_nothing_leaves_the_time_at_which_the_run_finished(bench):
     bench.workers()
-    run = bench.submit({"a": []}, rules=RULES)
+    run = bench.submit({"a": []})
     bench.report(*bench.take(), at=5.0)
     bench.client(RetryRun(run), at=9.0)
     assert bench.plane.runs[run].finished_at == 5.0

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from agentflow.core.control import triggers
 from agentflow.core.control.commands import (
     AttemptState,
     Batch,
@@ -20,6 +21,7 @@ from agentflow.core.control.commands import (
     ForgetRun,
     KeyCas,
     KeySet,
+    Overdue,
     RegisterWorker,
     RemoveWorker,
     Report,
@@ -31,10 +33,10 @@ from agentflow.core.control.commands import (
     WorkerLost,
 )
 from agentflow.core.control.plane import Plane
-from agentflow.core.control.rules import Rules
+from agentflow.core.control.rules import RULES, Rules
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import load, save
-from agentflow.core.control.triggers import RULES, Decision, decide
+from agentflow.core.control.triggers import Decision, decide
 from agentflow.errors import InvalidConfig
 
 BOOM = ErrorReport("ValueError", "boom")
@@ -122,9 +124,9 @@ def test_an_older_life_cannot_register_over_a_newer_one(bench):
 
 
 def test_a_task_that_kills_its_workers_is_failed_and_innocents_are_not(bench):
-    bench.workers(Rules().poison_deaths + 1, slots=1)
+    bench.workers(RULES.poison_deaths + 1, slots=1)
     run = bench.submit({"poison": [], "after": ["poison"]})
-    for _ in range(Rules().poison_deaths):
+    for _ in range(RULES.poison_deaths):
         (start,) = bench.take()
         bench.apply(WorkerLost(start.worker, 1))
     assert bench.state(run, "poison") is StateCode.FAILED
@@ -151,7 +153,7 @@ def test_who_runs_beside_a_poison_task_each_time_is_not_blamed(bench, place):
             bench.apply(at=plane.deadline)
     tables = plane.runs[run]
     assert tables.done
-    assert (deaths, tables.deaths[place]) == (Rules().poison_deaths, Rules().poison_deaths)
+    assert (deaths, tables.deaths[place]) == (RULES.poison_deaths, RULES.poison_deaths)
     assert bench.state(run, "poison") is StateCode.FAILED
     assert "3 workers died" in tables.errors[place].message
     assert tables.counts[StateCode.COMPLETED] == 7
@@ -230,8 +232,7 @@ def test_a_timed_out_attempt_is_ended_and_its_late_result_refused(bench):
     bench.workers()
     run = bench.submit({"a": []}, {"a": TaskOptions(timeout=5.0, retries=1)}, at=1.0)
     (first,) = bench.take()
-    assert bench.plane.deadline == 6.0
-    bench.apply(at=6.0)
+    bench.apply(Overdue((first.attempt,)), at=6.0)
     assert [stop.attempt for stop in bench.stops] == [first.attempt]
     (second,) = bench.take()
     bench.report(first)
@@ -245,10 +246,25 @@ def test_a_timed_out_attempt_is_ended_and_its_late_result_refused(bench):
     assert "5 s" in first_row.error.message
 
 
-def test_a_finished_attempt_leaves_no_deadline_behind(bench):
+def test_the_plane_leaves_a_timeout_to_the_worker(bench):
     bench.workers()
-    bench.submit({"a": []}, {"a": TaskOptions(timeout=5.0)})
-    bench.report(bench.take()[0])
+    run = bench.submit({"a": []}, {"a": TaskOptions(timeout=5.0)})
+    assert math.isinf(bench.plane.deadline)
+    bench.apply(at=60.0)
+    assert bench.state(run, "a") is StateCode.RUNNING
+    bench.report(bench.take()[0], Settlement.TIMED_OUT)
+    assert bench.state(run, "a") is StateCode.FAILED
+    assert "its timeout of 5 s" in bench.plane.runs[run].errors[0].message
+
+
+def test_in_an_older_log_the_plane_counts_a_timeout_until_the_attempt_ends(bench):
+    bench.workers()
+    run = bench.submit({"a": []}, {"a": TaskOptions(timeout=5.0, retries=1)}, at=1.0, rules=Rules())
+    assert bench.plane.deadline == 6.0
+    bench.apply(at=6.0)
+    assert bench.plane.runs[run].history[0].state is AttemptState.TIMED_OUT
+    _, second = bench.take()
+    bench.report(second)
     assert math.isinf(bench.plane.deadline)
 
 
@@ -365,7 +381,7 @@ def test_always_does_not_wait(bench):
     assert bench.names() == ["a", "b"]
 
 
-@given(st.sampled_from(RULES), st.integers(1, 4), st.data())
+@given(st.sampled_from(triggers.RULES), st.integers(1, 4), st.data())
 def test_a_rule_never_changes_its_mind_once_it_has_decided(rule, total, data):
     ends = data.draw(st.lists(st.sampled_from("sfk"), min_size=total, max_size=total))
     decided = Decision.WAIT
@@ -403,7 +419,7 @@ def test_groups_isolate_and_a_task_nobody_can_take_blocks_no_other(bench):
     )
     bench.workers(1, slots=1)
     assert bench.names() == ["plain"]
-    bench.apply(RegisterWorker("g", 1, group="gpu"))
+    bench.register("g", 1, group="gpu")
     assert bench.names() == ["gpu"]
     assert bench.state(run, "gpu") is StateCode.RUNNING
 
@@ -466,7 +482,7 @@ def test_a_draining_worker_finishes_and_takes_nothing_new(bench):
 def test_removing_a_worker_blames_no_task_for_it(bench):
     bench.workers(1)
     run = bench.submit({"a": []})
-    for epoch in range(2, Rules().poison_deaths + 3):
+    for epoch in range(2, RULES.poison_deaths + 3):
         bench.client(RemoveWorker("worker-1"))
         bench.apply(RegisterWorker("worker-1", epoch))
     assert bench.state(run, "a") is StateCode.RUNNING
@@ -552,7 +568,7 @@ def test_an_expander_adds_a_task_for_each_item_and_the_gatherer_waits_for_all(be
     bench.workers()
     submit = SubmitRun(
         "", "flow", ("load", "parts/items", "parts", "sum"), ((), (0,), (1,), (2,)), (TaskOptions(),),
-        expands=((1, 2),),
+        expands=((1, 2),), rules=RULES,
     )  # fmt: skip
     run = bench.client(submit)
     bench.report(bench.take()[0])
@@ -570,7 +586,7 @@ def test_an_expander_adds_a_task_for_each_item_and_the_gatherer_waits_for_all(be
 
 def test_an_empty_expansion_gathers_nothing_and_goes_on(bench):
     bench.workers()
-    submit = SubmitRun("", "f", ("e", "g"), ((), (0,)), (TaskOptions(),), expands=((0, 1),))
+    submit = SubmitRun("", "f", ("e", "g"), ((), (0,)), (TaskOptions(),), expands=((0, 1),), rules=RULES)
     bench.client(submit)
     bench.report(bench.take()[0], items=0)
     assert bench.names() == ["g"]
@@ -583,7 +599,7 @@ def test_any_graph_with_any_failures_settles_every_task_as_its_rules_say(bench_t
     rng = random.Random(seed)
     names = [f"t{i}" for i in range(size)]
     tasks = {n: rng.sample(names[:i], rng.randint(0, min(i, 3))) for i, n in enumerate(names)}
-    rules = [r for r in RULES if r != "always"] if rng.random() < 0.7 else ["all_success"]
+    rules = [r for r in triggers.RULES if r != "always"] if rng.random() < 0.7 else ["all_success"]
     options = {n: TaskOptions(retries=rng.randint(0, 1), when=rng.choice(rules)) for n in names}
     fails = {n: rng.random() < 0.3 for n in names}
     idle = {n for n in names if not fails[n] and rng.random() < 0.2}
@@ -616,7 +632,7 @@ def test_any_graph_with_any_failures_settles_every_task_as_its_rules_say(bench_t
     for name in names:
         kinds = [ends[d] for d in tasks[name]]
         # A poisoned task is failed too; the model takes that from the tables.
-        poisoned = tables.deaths.get(names.index(name), 0) >= Rules().poison_deaths
+        poisoned = tables.deaths.get(names.index(name), 0) >= RULES.poison_deaths
         decision = decide(
             options[name].when, len(kinds), kinds.count("ok"),
             kinds.count("failed") + kinds.count("upstream"), kinds.count("skipped"),
@@ -652,8 +668,8 @@ def test_taking_every_result_of_a_run_does_not_search_its_tasks_for_each():
     size, plane = 300, Plane()
     ids, needs = tuple(f"t{at}" for at in range(size)), ((),) * size
     sources = tuple((at, "run-1", Counted(name)) for at, name in enumerate(ids))
-    first = SubmitRun("a", "first", ids, needs, (TaskOptions(),))
-    second = SubmitRun("b", "second", ids, needs, (TaskOptions(),), sources=sources)
+    first = SubmitRun("a", "first", ids, needs, (TaskOptions(),), rules=RULES)
+    second = SubmitRun("b", "second", ids, needs, (TaskOptions(),), sources=sources, rules=RULES)
     plane.apply(Batch(0.0, (ClientOp("c", 1, 1, first), ClientOp("c", 2, 1, second))))
     assert plane.runs["run-1"].feeds == {at: [("run-2", at)] for at in range(size)}
     assert len(comparisons) < 5 * size

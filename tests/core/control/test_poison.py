@@ -119,13 +119,13 @@ def test_a_worker_that_is_taken_away_proves_nothing(bench):
 def test_a_suspect_that_nobody_can_take_keeps_nobody_from_work(bench):
     bench.workers(1, group="left")
     run = bench.submit({"suspect": []}, {"suspect": TaskOptions(group="left")})
-    bench.apply(RegisterWorker("worker-1", 2, group="left"))
+    bench.register("worker-1", 2, group="left")
     bench.apply(WorkerLost("worker-1", 2))
-    bench.apply(RegisterWorker("worker-3", 1, group="right"))
+    bench.register("worker-3", 1, group="right")
     bench.submit({"other": []})
     assert bench.plane.reserved_worker(bench.plane.probe) is None
     assert running(bench) == {"worker-3": ["other"]}
-    bench.apply(RegisterWorker("worker-4", 1, group="left"))
+    bench.register("worker-4", 1, group="left")
     assert running(bench) == {"worker-3": ["other"], "worker-4": ["suspect"]}
     assert bench.state(run, "suspect") is StateCode.RUNNING
 

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from agentflow.core.control.commands import Grown, Reprioritize, Settlement, SubmitRun, TaskOptions
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.nodes.recalls import Recalls
-from agentflow.core.policy import AGEING_PER_SECOND, BASE_SCORE
 
 
 def priorities(bench, run="run-1"):
@@ -26,16 +26,18 @@ def served(bench):
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_tasks_are_served_as_if_they_had_entered_with_their_last_priorities(bench, seed):
-    rng, at, runs, entered, priority_of = random.Random(seed), 0.0, {}, {}, {}
+def test_tasks_are_served_as_if_they_had_entered_with_their_last_priorities(bench, bench_type, seed):
+    rng, at, runs, submissions, priority_of = random.Random(seed), 0.0, {}, [], {}
     for number in range(16):
         at, priority = at + rng.choice((0, 1, 17)), rng.randint(1, 4)
         if not runs or rng.random() < 0.4:
             ids = tuple(f"{number}/{each}" for each in range(rng.randint(1, 6)))
             order = rng.choice(((), tuple(range(1, len(ids) + 1))))
-            command = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(priority),), order=order)
+            command = SubmitRun(
+                "", "map", ids, ((),) * len(ids), (TaskOptions(priority),), order=order, rules=RULES
+            )
             runs[bench.client(command, at)] = ids
-            entered |= dict.fromkeys(ids, at)
+            submissions.append((ids, order, at))
         else:
             run = rng.choice(list(runs))
             tasks = rng.choice((None, tuple(rng.choices(runs[run], k=2))))
@@ -43,10 +45,13 @@ def test_tasks_are_served_as_if_they_had_entered_with_their_last_priorities(benc
             changing = {each for each in ids if priority_of[each] != priority}
             assert bench.client(Reprioritize(run, priority, tasks), at) == len(changing)
         priority_of |= dict.fromkeys(ids, priority)
-    expected = sorted(
-        entered, key=lambda each: AGEING_PER_SECOND * entered[each] - BASE_SCORE[priority_of[each]]
-    )
-    assert served(bench) == expected
+
+    twin = bench_type()
+    for ids, order, entered in submissions:
+        options = {each: TaskOptions(priority_of[each]) for each in ids}
+        twin.submit(dict.fromkeys(ids, ()), options, order=order, at=entered)
+    twin.apply(at=at)
+    assert served(bench) == served(twin)
 
 
 def test_dependencies_inherit_a_raised_priority_until_it_is_lowered_again(bench):

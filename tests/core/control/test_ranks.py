@@ -10,15 +10,16 @@ from agentflow.core.control.commands import (
     Batch,
     ClientOp,
     Completion,
+    DrainWorker,
     ErrorReport,
     Grown,
-    RegisterWorker,
     Report,
     Settlement,
     SubmitRun,
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import load, save
 
@@ -72,7 +73,7 @@ def test_of_two_runs_of_one_instant_the_one_with_estimates_goes_first_and_the_ot
 
 
 def test_a_tie_between_groups_goes_to_the_longest_chain_too(bench):
-    bench.apply(RegisterWorker("worker-1", 1, group="gpu", slots=1))
+    bench.register("worker-1", 1, group="gpu", slots=1)
     bench.submit({"busy": []})
     options = {"short": TaskOptions(duration=1), "long": TaskOptions(duration=2, group="gpu")}
     bench.submit({"short": [], "long": []}, options, at=1.0)
@@ -124,24 +125,22 @@ def test_tasks_that_a_task_added_rank_with_what_comes_after_it(bench, estimated)
 
 
 def test_a_task_that_is_given_back_stands_where_it_stood(bench):
-    bench.workers(1, slots=2, ahead=2)
-    bench.plane.workers["worker-1"].pace = 64
+    bench.workers(1, slots=4)
     bench.submit({name: [] for name in "abcdef"}, lasting(a=1, b=2, c=3, d=4, e=5, f=6))
     given_back = {start.run.ids[start.task]: start for start in bench.take()}
     assert list(given_back) == ["f", "e", "d", "c"]
+    bench.client(DrainWorker("worker-1"))
     for name in "dfc":
         bench.report(given_back[name], Settlement.RETURNED)
-    # It holds one now, and two is what it takes once its tasks are not brief.
-    assert bench.names() == ["f"]
     waiting = [ticket.run.ids[ticket.task] for ticket, _ in bench.plane.queue.tickets()]
-    assert waiting == ["d", "c", "b", "a"]
+    assert waiting == ["f", "d", "c", "b", "a"]
 
 
 # --- against a slow model ---------------------------------------------------------------------------------
 
 
 class Model:
-    """Every rule of the order as it is written down, and nothing fast."""
+    """The order on a worker of the group "gpu" as it is written down, without the turns of priorities."""
 
     def __init__(self, flows):
         self.flows = flows
@@ -161,7 +160,8 @@ class Model:
         def merit(entry):
             run, task, since, order = entry
             score = BASE[self.flows[run][task][1]] - 10 * since - 50 * failures.get((run, task), 0)
-            return score, self.rank(run, task), -order
+            is_of_own_group = self.flows[run][task][3] == "gpu"
+            return is_of_own_group, score, self.rank(run, task), -order
 
         best = max(self.ready, key=merit, default=None)
         if best is not None:
@@ -190,10 +190,14 @@ def flows(draw):
     st.lists(flows(), min_size=1, max_size=3),
     st.integers(1, 3),
     st.randoms(use_true_random=False),
+    st.booleans(),
 )
-def test_tasks_start_in_the_order_of_a_slow_model(bench_type, flows, slots, rng):
+def test_tasks_start_in_the_order_of_a_slow_model(bench_type, flows, slots, rng, does_time_pass):
+    # Different priorities take turns as time passes, which `queue/test_turns.py` tests. Here only one of the two varies.
+    if does_time_pass:
+        flows = [[(before, 2, *rest) for before, _, *rest in flow] for flow in flows]
     bench, model = bench_type(), Model(flows)
-    bench.apply(RegisterWorker("worker-1", 1, group="gpu", slots=slots))
+    bench.register("worker-1", 1, group="gpu", slots=slots)
     failures, running, waiting, names = {}, {}, {}, {}
 
     def expect(at):
@@ -218,7 +222,8 @@ def test_tasks_start_in_the_order_of_a_slow_model(bench_type, flows, slots, rng)
             str(task): TaskOptions(priority=priority, retries=2, duration=duration, group=group)
             for task, (_, priority, duration, group) in enumerate(flow)
         }
-        at += rng.choice([0.0, 0.0, 0.25])
+        if does_time_pass:
+            at += rng.choice([0.0, 0.0, 0.25])
         for task, (before, *_) in enumerate(flow):
             waiting[number, task] = set(before)
         run = bench.submit(
@@ -230,7 +235,8 @@ def test_tasks_start_in_the_order_of_a_slow_model(bench_type, flows, slots, rng)
                 model.enter(number, task, at)
         expect(at)
     while running:
-        at += rng.choice([0.0, 0.25, 5.0, 25.0, 74.75, 75.0])
+        if does_time_pass:
+            at += rng.choice([0.0, 0.25, 5.0, 25.0, 74.75, 75.0])
         ended = rng.sample(sorted(running), rng.randint(1, len(running)))
         completions = []
         for run, task in ended:
@@ -278,6 +284,7 @@ def test_a_chain_of_fifty_thousand_is_ranked_without_recursion_and_kept_in_an_im
         tuple(map(str, range(size))),
         tuple((i - 1,) if i else () for i in range(size)),
         (TaskOptions(duration=1.0),),
+        rules=RULES,
     )
     plane.apply(Batch(0.0, (ClientOp("c", 1, 1, command),)))
     (run,) = load(save(plane)).runs.values()

@@ -236,7 +236,7 @@ def submit_late_map(bench, *options, **more):
     bench.workers()
     ids, needs = ("load", "rate", "m/items", "m"), ((), (), (0, 1), (2,))
     options = options or (TaskOptions(),)
-    return bench.client(SubmitRun("", "flow", ids, needs, options, expands=((2, 3),), **more))
+    return bench.client(SubmitRun("", "flow", ids, needs, options, expands=((2, 3),), rules=RULES, **more))
 
 
 def late_map(bench, **more):
@@ -260,24 +260,22 @@ def test_a_late_map_runs_again_with_all_that_is_before_it(bench):
     assert finish_late(bench) == ["load", "rate", "m/items", "m[0]", "m[1]", "m"]
 
 
-def test_items_that_are_found_meanwhile_wait_for_what_is_made_again(bench):
+def test_items_that_were_found_in_a_replaced_value_are_found_again(bench):
     bench.workers()
-    run = bench.client(
-        SubmitRun("", "flow", ("load", "m/items", "m"), ((), (0,), (1,)), (TaskOptions(),), expands=((1, 2),))
-    )
+    run = bench.submit({"load": [], "m/items": ["load"], "m": ["m/items"]}, expands=((1, 2),))
     bench.report(bench.take()[0])
     (expand,) = bench.take()
     bench.client(RetryRun(run, ("load",)))
     bench.report(expand, items=2)
     (load,) = bench.take()
     bench.report(load)
-    assert finish_late(bench) == ["m[0]", "m[1]", "m"]
+    assert finish_late(bench) == ["m/items", "m[0]", "m[1]", "m"]
 
 
-def test_an_item_waits_for_what_is_computed_again_for_it(bench):
+def test_an_item_whose_inputs_were_released_runs_again_after_them_with_its_whole_map(bench):
     run = late_map(bench, keep=(3,), budget=0)
     bench.client(RetryRun(run, ("m[1]",)))
-    assert finish_late(bench) == ["load", "rate", "m/items", "m[1]"]
+    assert finish_late(bench) == ["load", "rate", "m/items", "m[0]", "m[1]", "m"]
 
 
 def test_an_item_of_a_map_that_asks_for_no_success_runs_again_beside_a_failure(bench):
@@ -308,14 +306,30 @@ def test_a_task_that_returns_a_workflow_waits_for_it_and_joins_its_ends(bench):
     assert finish(bench, run) == ["a/p", "a/q", "a", "b"]
 
 
-def test_a_task_that_returned_a_workflow_waits_for_its_ends_when_it_runs_again(bench):
+def finished_growth(bench):
+    """Return a finished run whose task `b` has built a workflow from the value of `a`."""
     bench.workers()
     run = bench.submit({"a": [], "b": ["a"]})
     bench.report(bench.take()[0])
     bench.report(bench.take()[0], grown=growth(1))
     assert finish(bench, run) == ["b/p", "b/q", "b"]
+    return run
+
+
+def test_a_task_that_returned_a_workflow_waits_for_its_ends_when_they_run_again(bench):
+    run = finished_growth(bench)
+    bench.client(RetryRun(run, ("b/p",)))
+    assert finish(bench, run) == ["b/p", "b/q", "b"]
+
+
+def test_a_task_that_built_a_workflow_from_a_replaced_value_is_called_again(bench):
+    run = finished_growth(bench)
     bench.client(RetryRun(run, everything=True))
-    assert finish(bench, run) == ["a", "b/p", "b/q", "b"]
+    bench.report(bench.take()[0])
+    (call,) = bench.take()
+    assert call.run.ids[call.task] == "b"
+    bench.report(call, grown=growth(1))
+    assert finish(bench, run) == ["b/p", "b/q", "b"]
 
 
 def test_the_orders_of_tasks_that_were_brought_speak_of_their_own_workflow(bench):
@@ -438,7 +452,7 @@ def test_a_run_that_takes_what_was_let_go_says_how_it_comes_back(bench):
     second = bench.submit({"in": [], "c": ["in"]}, sources=((0, first, "a"),))
     assert "retry(tasks=['a'])" in bench.plane.runs[second].errors[0].message
     bench.client(RetryRun(first, ("a",)))
-    assert finish(bench, first) == ["a"]
+    assert finish(bench, first) == ["a", "b"]
     bench.client(RetryRun(second))
     assert finish(bench, second) == ["c"]
 

@@ -74,7 +74,7 @@ mixed = st.builds(
 
 
 @st.composite
-def submissions(draw):
+def submissions(draw, is_old_log):
     """A run of up to a dozen tasks; half of all runs have nothing but durations."""
     size = draw(st.integers(0, 12))
     options = draw(st.lists(draw(st.sampled_from([plain, mixed])), min_size=1, max_size=4))
@@ -88,8 +88,8 @@ def submissions(draw):
         option_of=tuple(draw(st.integers(0, len(options) - 1)) for _ in range(size)),
         keep=tuple({draw(st.integers(0, size - 1))}) if size else (),
         budget=(budget := draw(st.sampled_from([-1, 0, 25, 1 << 30]))),
-        allowance=draw(st.sampled_from([-1, 15, 60])) if budget > 0 else -1,
-        rules=Rules(small_bytes=1, slow_byte_secs=1.0),
+        allowance=draw(st.sampled_from([-1, 15, 60])) if is_old_log and budget > 0 else -1,
+        rules=Rules(small_bytes=1, slow_byte_secs=1.0) if is_old_log else RULES,
     )
 
 
@@ -101,17 +101,20 @@ def completion_of(draw, attempt):
 
 
 @pytest.mark.slow
-@given(st.data())
-@settings(max_examples=150)
-def test_a_batch_leaves_the_plane_as_one_completion_after_the_other_would(data):
+@pytest.mark.parametrize("is_old_log", [False, True], ids=["new", "older log"])
+@given(data=st.data())
+@settings(max_examples=100)
+def test_a_batch_leaves_the_plane_as_one_completion_after_the_other_would(is_old_log, data):
     draw, planes, at = data.draw, (Plane(), OneByOne(OneByOneTables())), 0.0
+    ahead = st.sampled_from([0, 4] if is_old_log else [0])
     ops = [
-        RegisterWorker(
-            f"w{i}", 1, slots=draw(st.integers(1, 3)), cpu_cores=2.0, ahead=draw(st.sampled_from([0, 4]))
-        )
+        RegisterWorker(f"w{i}", 1, slots=draw(st.integers(1, 3)), cpu_cores=2.0, ahead=draw(ahead))
         for i in range(draw(st.integers(1, 3)))
     ]
-    ops += [ClientOp("c", number, 1, draw(submissions())) for number in range(1, 2 + draw(st.integers(0, 1)))]
+    ops += [
+        ClientOp("c", number, 1, draw(submissions(is_old_log)))
+        for number in range(1, 2 + draw(st.integers(0, 1)))
+    ]
     for _ in range(30):
         at += draw(st.sampled_from([0.0, 0.25, 1.0]))
         for plane in planes:
@@ -204,7 +207,7 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would(range_tasks)
                 ((),) * len(ids),
                 (options,),
                 budget=rng.choice([-1, 900, 1 << 30]),
-                rules=Rules(range_tasks=range_tasks),
+                rules=msgspec.structs.replace(RULES, range_tasks=range_tasks),
             )
             ops.append(ClientOp("c", number, 1, run))
         for at in range(20):
@@ -243,7 +246,7 @@ def test_the_items_of_maps_leave_the_plane_as_any_other_tasks_would(range_tasks)
     assert in_ranges > 300
 
 
-def submit_map(rng, number):
+def submit_map(rng, number, rules):
     """A map whose items may differ in priority, be freed, take a value from the first run or have a rule."""
     ids = tuple(f"t{task}" for task in range(rng.randrange(40, 150)))
     usual = TaskOptions(retries=rng.choice([0, 1]), duration=rng.choice([0.0, 1.0]))
@@ -258,12 +261,13 @@ def submit_map(rng, number):
         keep=rng.choice([(), tuple(range(len(ids)))]),
         budget=rng.choice([-1, 100, 1 << 30]),
         sources=((0, "run-1", "t30"),) if number > 1 and rng.random() < 0.3 else (),
-        rules=rng.choice([Rules(), RULES]),
+        rules=rules,
     )
 
 
 @pytest.mark.slow
-def test_cancelling_and_retrying_ranges_leaves_the_plane_as_one_task_after_the_other_would():
+@pytest.mark.parametrize("first_rules", [RULES, Rules()], ids=["new", "after a run of an older log"])
+def test_cancelling_and_retrying_ranges_leaves_the_plane_as_one_task_after_the_other_would(first_rules):
     in_bulk = Counter()
 
     class Counting(Tables):
@@ -275,10 +279,10 @@ def test_cancelling_and_retrying_ranges_leaves_the_plane_as_one_task_after_the_o
             in_bulk["retry", is_done := super().reopen_all(run, chosen)] += 1
             return is_done
 
-    for seed in range(40):
+    for seed in range(30):
         rng, planes = random.Random(seed), [Plane(Counting()), Plane(ReportByReport())]
         ops = [RegisterWorker("w", 1, slots=3, takes_batches=True)]
-        commands, numbers = [submit_map(rng, 1), submit_map(rng, 2)], itertools.count(1)
+        commands, numbers = [submit_map(rng, 1, first_rules), submit_map(rng, 2, RULES)], itertools.count(1)
         for at in range(25):
             ops += [ClientOp("c", next(numbers), 1, command) for command in commands]
             before = {run.id: len(run.changes) for run in planes[0].runs.values()}
@@ -328,7 +332,7 @@ def test_a_cancelled_map_is_retried_queued_and_batched_in_ranges():
 def test_a_snapshot_with_a_record_for_each_reopened_task_is_loaded():
     plane, ids = Plane(), tuple(map(str, range(20)))
     commands = [
-        SubmitRun("", "map", ids, ((),) * 20, (TaskOptions(),)),
+        SubmitRun("", "map", ids, ((),) * 20, (TaskOptions(),), rules=RULES),
         CancelRun("run-1"),
         RetryRun("run-1"),
     ]
@@ -343,7 +347,7 @@ def test_a_snapshot_with_a_record_for_each_reopened_task_is_loaded():
 @pytest.mark.parametrize("has_urgent_item", [False, True])
 def test_a_batch_that_is_cut_short_keeps_its_ranges_unless_its_priorities_differ(has_urgent_item):
     plane, ids = Plane(), tuple(map(str, range(3000)))
-    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=RULES)
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
 
     def report(*ends):

@@ -27,12 +27,12 @@ def test_a_worker_takes_its_own_group_first_and_then_other_tasks(bench, options)
     submit(bench, "urgent", priority=4, **options)
     submit(bench, "impossible", group="api", resources=(("gpu", 1.0),))
     submit(bench, "own", group="api", priority=1)
-    bench.workers(slots=2, group="api", prefers_group=True)
+    bench.workers(slots=2, group="api")
     assert bench.names() == ["own", "urgent"]
 
 
 def test_unstarted_work_is_recalled_for_the_own_group_and_never_the_other_way(bench):
-    bench.workers(slots=1, group="api", prefers_group=True, takes_batches=True)
+    bench.workers(slots=1, group="api", takes_batches=True)
     submit(bench, "urgent", priority=4)
     submit(bench, "own", group="api", priority=1)
     assert Recalls().find(bench.plane) == {"worker-1": [1]}
@@ -44,7 +44,7 @@ def test_unstarted_work_is_recalled_for_the_own_group_and_never_the_other_way(be
 def test_a_backlog_without_a_group_does_not_cut_the_batches_of_the_own_group(bench):
     submit(bench, "urgent", priority=4)
     submit(bench, *"abcdefgh", group="api")
-    bench.workers(slots=1, group="api", prefers_group=True, takes_batches=True)
+    bench.workers(slots=1, group="api", takes_batches=True)
     bench.report(bench.take()[0])
     assert bench.names() == list("bcde")
 

@@ -12,6 +12,7 @@ from agentflow.core.control.commands import (
     SubmitRun,
     TaskOptions,
 )
+from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Note, Persist, Persisted, Received, Send, Woken
 from agentflow.core.nodes.client import Client
 from agentflow.core.nodes.master import Master, MasterConfig
@@ -149,6 +150,7 @@ class Council:
             ids=tuple(tasks),
             dependencies=tuple(tuple(at[d] for d in needs) for needs in tasks.values()),
             options=(options or TaskOptions(),),
+            rules=RULES,
             **more,
         )
         self.tell(client, self.elect(), Ask(number, number, command))

@@ -4,6 +4,7 @@ import pytest
 
 from agentflow import errors
 from agentflow.core.control.commands import CancelRun, Denied, ErrorReport, KeyCas, KeyGet, KeySet, SubmitRun
+from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Answer, Local, Note, Send, Stalled, Unreachable
 from agentflow.core.nodes.client import Command, Watch
 from agentflow.core.nodes.messages import (
@@ -177,7 +178,7 @@ def test_when_one_appended_it_and_the_rest_say_no_it_is_unknown(client):
         (KeySet("x", 1), "set x = 1", "may have taken effect; read 'x'"),
         (KeyCas("x", 1, 2), "cas x: 1 → 2", "may have taken effect; read 'x'"),
         (KeyGet("x"), "get x", "changes nothing, so ask again"),
-        (SubmitRun("k", "etl", (), (), ()), "submit 'etl'", "idempotency_key"),
+        (SubmitRun("k", "etl", (), (), (), rules=RULES), "submit 'etl'", "idempotency_key"),
         (CancelRun("run-1"), "cancel", "asking again does no harm"),
     ],
 )
@@ -343,7 +344,7 @@ def test_a_follower_asks_from_where_it_stands(client):
 
 def submitting(client):
     c = client()
-    c.take(Local(9, Command(SubmitRun("k", "three", (), (), ()), 2.0, follow=3)))
+    c.take(Local(9, Command(SubmitRun("k", "three", (), (), (), rules=RULES), 2.0, follow=3)))
     return c
 
 
@@ -368,7 +369,7 @@ def test_a_run_that_its_starter_hears_nothing_of_is_asked_after(client):
 def test_a_run_that_is_followed_already_is_only_named(client):
     c = submitting(client)
     c.hear("m1", Tell(1, "run-1"))
-    c.take(Local(10, Command(SubmitRun("k", "three", (), (), ()), 2.0, follow=3)))
+    c.take(Local(10, Command(SubmitRun("k", "three", (), (), (), rules=RULES), 2.0, follow=3)))
     c.hear("m1", Tell(2, "run-1"))
     assert [(effect.token, effect.final) for effect in c.all(Answer)] == [(9, False), (10, True)]
     c.hear("m1", progress(0, 0, 1, 2, done=True))

@@ -4,6 +4,7 @@ import pytest
 
 from agentflow.core.control.attempts import Live, LiveAttempts
 from agentflow.core.control.commands import AttemptState, ErrorReport, Joint, SubmitRun, TaskOptions
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import AttemptRow, start_run
 from agentflow.core.nodes.first_failures import FirstFailures
 
@@ -11,7 +12,7 @@ from agentflow.core.nodes.first_failures import FirstFailures
 @pytest.fixture
 def run():
     options = TaskOptions(retries=1, function="ask", joint=Joint("ask", 32))
-    command = SubmitRun("", "map", (), ((),) * 64, (options,), stem="ask")
+    command = SubmitRun("", "map", (), ((),) * 64, (options,), stem="ask", rules=RULES)
     return start_run("run-1", command.unpacked, "client", 0.0)
 
 

@@ -14,7 +14,6 @@ from agentflow.core.control.commands import (
     TaskKind,
     TaskOptions,
 )
-from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Abandon, Execute, Finished
 from agentflow.core.nodes.joint_orders import JointCompletion
 from agentflow.core.nodes.messages import Order, Orders, Pulse
@@ -116,7 +115,7 @@ def test_a_rate_limited_batch_that_was_ignored_as_stale_is_sent_again_whole(coun
     masters, w1 = council("m1"), worker(masters=("m1",))
     masters.enrol("w1", epoch=7)
     options = TaskOptions(rate=Rate("f", 1, 60.0), joint=Joint("row", 3))
-    masters.submit({"a": [], "b": [], "c": []}, options=options, rules=RULES)
+    masters.submit({"a": [], "b": [], "c": []}, options=options)
     w1.hear("m1", masters.answers("w1", Orders)[-1])  # it answers no heartbeat
     assert not calls(w1)
     w1.wake()

@@ -14,6 +14,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Send
 from agentflow.core.nodes.leadership import Leadership
 from agentflow.core.nodes.messages import Pulse
@@ -35,7 +36,7 @@ def test_a_large_report_is_not_proposed_again_while_it_is_being_committed():
 
 def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missing():
     plane, lead, ids = Plane(), Leadership(1), tuple(map(str, range(500)))
-    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=RULES)
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
     while not plane.live.ranges:
         ends = tuple(Completion(each, Settlement.COMPLETED, 0.0, 0.0) for each in plane.live)
@@ -69,7 +70,7 @@ def test_a_heartbeat_with_ranges_stops_what_is_unwanted_and_draws_what_is_missin
 def test_a_message_has_each_order_once_however_many_heartbeats_have_lacked_it(rate, was_sent):
     # A worker would take the copy for the rest of a batch.
     plane, lead, ids = Plane(), Leadership(1), tuple(map(str, range(1 if rate else 20)))
-    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(rate=rate),))
+    run = SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(rate=rate),), rules=RULES)
     plane.apply(Batch(0.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, run))))
     while not rate and len(plane.live) < 3:
         plane.take_effects()

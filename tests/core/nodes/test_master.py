@@ -17,6 +17,7 @@ from agentflow.core.control.commands import (
     SubmitRun,
     TaskOptions,
 )
+from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Local, Woken
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.messages import (
@@ -416,8 +417,11 @@ def test_a_task_that_may_run_without_all_values_is_told_what_is_missing(alone):
 
 def test_time_that_is_due_is_not_asked_for_again_while_its_batch_is_under_way(three):
     three.enrol()
-    three.submit({"a": []}, options=TaskOptions(timeout=0.1))
+    three.submit({"a": []})
+    postponed = Completion(1, Settlement.POSTPONED, 0.0, 0.0, pause=0.1)
+    three.tell("worker-1", three.leader, Report("worker-1", 1, (postponed,)))
     leader = three.masters[three.leader]
+    assert leader.plane.deadline == pytest.approx(three.now + 0.1)
     three.cut |= set(THREE) - {three.leader}
     due = leader.deadline
     while due < leader.plane.deadline:
@@ -433,14 +437,14 @@ def test_time_that_is_due_is_not_asked_for_again_while_its_batch_is_under_way(th
     assert leader.deadline > due
     three.cut.clear()
     three.pass_time(0.1)
-    assert leader.plane.runs["run-1"].done
+    assert list(leader.plane.live) == [2]
 
 
 # --- followers of a run ---------------------------------------------------------------------------------------
 
 
 def two_tasks():
-    return SubmitRun("k", "pair", ("a", "b"), ((), ()), (TaskOptions(),), payload="k")
+    return SubmitRun("k", "pair", ("a", "b"), ((), ()), (TaskOptions(),), payload="k", rules=RULES)
 
 
 def follow(run, have, known):

@@ -24,7 +24,14 @@ def test_the_short_way_to_an_order_gives_the_order_of_the_long_one():
     plane = Plane()
     options = (TaskOptions(duration=2.0), TaskOptions(locks=("a",)))
     flow = SubmitRun(
-        "", "flow", ("t0", "t1", "t2", "t3"), ((), (), (0, 1), ()), options, (0, 1, 0, 0), "calls"
+        "",
+        "flow",
+        ("t0", "t1", "t2", "t3"),
+        ((), (), (0, 1), ()),
+        options,
+        (0, 1, 0, 0),
+        "calls",
+        rules=RULES,
     )
     plane.apply(Batch(1.0, (RegisterWorker("w", 1), ClientOp("c", 1, 1, flow))))
     starts = plane.take_effects()[0]
@@ -58,7 +65,7 @@ def test_one_order_for_many_items_unpacks_to_the_orders_of_each():
 
 def test_a_range_that_a_worker_lacks_is_sent_again_once_it_cannot_be_in_flight():
     plane, lead = Plane(), Leadership(1)
-    flow = SubmitRun("", "map", tuple(map(str, range(600))), ((),) * 600, (TaskOptions(),))
+    flow = SubmitRun("", "map", tuple(map(str, range(600))), ((),) * 600, (TaskOptions(),), rules=RULES)
     plane.apply(Batch(1.0, (RegisterWorker("w", 1, slots=1, takes_batches=True), ClientOp("c", 1, 1, flow))))
     while not plane.live.ranges:
         ends = [Completion(each, Settlement.COMPLETED, 1.0, 1.0) for each in plane.live]

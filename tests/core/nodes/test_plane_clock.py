@@ -17,6 +17,7 @@ from agentflow.core.control.commands import (
     TaskOptions,
 )
 from agentflow.core.control.plane import Plane
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import StateCode
 from agentflow.core.control.snapshot import load, save
 from agentflow.core.machine import Local, Persist, Persisted, Received, Send, Stalled, Woken
@@ -97,7 +98,7 @@ class Home:
         self.say("c", Ask(self.number, self.number, command))
 
     def submit(self, **options):
-        self.ask(SubmitRun("", "flow", ("a",), ((),), (TaskOptions(**options),)))
+        self.ask(SubmitRun("", "flow", ("a",), ((),), (TaskOptions(**options),), rules=RULES))
         return f"run-{self.leader.plane.made[0]}"
 
     def report(self, settlement=Settlement.COMPLETED, took=0.0, ahead=0.0, **more):
@@ -143,12 +144,14 @@ either_way = pytest.mark.parametrize("ahead", [HOURS, -HOURS])
 
 @any_change
 @either_way
-def test_a_timeout_is_neither_early_nor_postponed(change, ahead):
+def test_a_silent_worker_times_out_after_one_leader_has_waited_for_the_whole_timeout(change, ahead):
     home = Home()
     run, since = home.submit(timeout=10.0), home.now
     home.pass_time(6.0)
     change(home, ahead)
-    assert 10.0 <= home.time_until(lambda: home.run(run).done, since) < 12.5
+    # The log has no heartbeats, so a new leader cannot know how long the worker was silent before its term.
+    due = 16.0 if change in (new_leader, restart_of_all) else 10.0
+    assert due <= home.time_until(lambda: home.run(run).done, since) < due + 2.5
     assert home.run(run).history[0].state is AttemptState.TIMED_OUT
 
 
@@ -170,20 +173,24 @@ def test_a_backoff_or_delay_is_neither_early_nor_postponed(change, ahead, settle
 @given(
     st.lists(st.tuples(st.sampled_from(CHANGES), st.floats(60, HOURS), st.sampled_from([1, -1])), max_size=4)
 )
-def test_any_series_of_changes_delays_a_timeout_by_seconds_and_all_masters_agree(changes):
+def test_any_series_of_changes_delays_a_postponed_task_by_seconds_and_all_masters_agree(changes):
     home = Home()
-    run, since = home.submit(timeout=15.0), home.now
+    home.submit()
+    home.report(Settlement.POSTPONED, pause=15.0)
+    since = home.now
     for change, size, sign in changes:
         home.pass_time(1.5)
         change(home, size * sign)
-    assert 15.0 <= home.time_until(lambda: home.run(run).done, since) < 15.2 + 2.5 * len(changes)
+    assert 15.0 <= home.time_until(lambda: home.leader.plane.live, since) < 15.2 + 2.5 * len(changes)
     home.pass_time(1.0)
     assert len({save(each.plane) for each in home.masters.values()}) == 1
 
 
 def test_a_step_that_the_log_lost_is_not_counted_as_time():
-    home = Home()
-    run, since, first = home.submit(timeout=20.0), home.now, home.leader
+    home = Home(slots=2)
+    run = home.submit()
+    home.report(Settlement.POSTPONED, pause=20.0)
+    since, first = home.now, home.leader
     clock_is_set(home, HOURS)
     home.cut = set(NAMES)
     home.submit()
@@ -191,7 +198,7 @@ def test_a_step_that_the_log_lost_is_not_counted_as_time():
     assert not first.is_serving
     assert first.clock.ahead == pytest.approx(0.0, abs=1e-3)
     home.cut = set()
-    assert 20.0 <= home.time_until(lambda: home.run(run).done, since) < 25.0
+    assert 20.0 <= home.time_until(lambda: home.run(run).state[0] == StateCode.RUNNING, since) < 25.0
 
 
 @pytest.mark.parametrize("is_put_back", [False, True])

@@ -16,7 +16,6 @@ from agentflow.core.control.commands import (
     decode,
     encode,
 )
-from agentflow.core.control.rules import RULES
 from agentflow.core.machine import Execute, Finished, Local, Send
 from agentflow.core.nodes.leadership import Departed
 from agentflow.core.nodes.master import Master
@@ -30,7 +29,7 @@ WORKER = "worker-1"
 def at_work(council, *names, options=None):
     masters = council(*(names or ("m1",)))
     masters.enrol()
-    masters.submit({"a": []}, options=options, rules=RULES)
+    masters.submit({"a": []}, options=options)
     return masters
 
 

@@ -7,6 +7,7 @@ import pytest
 import agentflow as af
 from agentflow.core.control.attempts import LiveAttempts
 from agentflow.core.control.commands import SubmitRun, TaskOptions
+from agentflow.core.control.rules import RULES
 from agentflow.core.control.runs import start_run
 from agentflow.core.nodes.leadership import RunFollowers
 from agentflow.core.nodes.messages import Position
@@ -21,7 +22,7 @@ class World:
     def __init__(self, seed):
         self.rng, self.term, self.network = random.Random(seed), 1, []
         self.leader = RunFollowers(self.term)
-        command = SubmitRun("", "flow", tuple("abcdef"), ((),) * TASKS, (TaskOptions(),))
+        command = SubmitRun("", "flow", tuple("abcdef"), ((),) * TASKS, (TaskOptions(),), rules=RULES)
         self.runs = {name: start_run(name, command, "a", 0.0) for name in ("run-1", "run-2", "run-3")}
         self.clients = {"a": Subscription(), "b": Subscription()}
         self.received = {}

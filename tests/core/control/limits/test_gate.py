@@ -67,6 +67,7 @@ class Bench:
             dependencies=((),) * len(tasks),
             options=options,
             option_of=tuple(range(len(tasks))),
+            rules=RULES,
         )
         return self.client(command, **more)
 
@@ -166,6 +167,7 @@ def test_the_locks_of_a_map_are_its_items(bench):
         dependencies=((), (0,)),
         options=(TaskOptions(locks=("etl",)),),
         expands=((0, 1),),
+        rules=RULES,
     )
     run = bench.plane.runs[bench.client(command)]
     assert bench.plane.gate.wanted == {}

@@ -8,7 +8,6 @@ from agentflow.core.control.commands import (
     Batch,
     CancelRun,
     ClientOp,
-    RegisterWorker,
     SubmitRun,
     TaskOptions,
     Waits,
@@ -16,6 +15,7 @@ from agentflow.core.control.commands import (
     decode,
     encode,
 )
+from agentflow.core.control.rules import Rules
 from agentflow.core.control.tables import Start
 
 
@@ -72,7 +72,7 @@ def test_resources_are_lent_too_and_come_back(bench):
 
 
 def test_what_ends_or_dies_while_it_waits_gives_its_place_back_once(bench):
-    cpu = TaskOptions(resources=(("cpu", 1.0),), timeout=5.0)
+    cpu = TaskOptions(resources=(("cpu", 1.0),))
     bench.workers(count=2, slots=1)
     run = bench.submit({"a": [], "b": [], "c": []}, dict.fromkeys("abc", cpu))
     a, b = bench.take()
@@ -101,7 +101,7 @@ def test_a_wait_for_a_run_of_its_own_level_lets_that_run(bench):
 def test_a_tree_of_waiting_tasks_always_moves_and_stays_within_its_bounds(bench):
     rng = random.Random(5)
     for i, slots in enumerate((1, 2, 3)):
-        bench.apply(RegisterWorker(f"worker-{i + 1}", 1, slots=slots, group="gpu" if i == 2 else "default"))
+        bench.register(f"worker-{i + 1}", 1, slots=slots, group="gpu" if i == 2 else "default")
     gpu = TaskOptions(group="gpu")
     bench.submit({f"t{i}": [] for i in range(8)}, {f"t{i}": gpu for i in range(0, 8, 3)})
     waits, left, ended = {}, {}, 0
@@ -131,8 +131,8 @@ def test_a_tree_of_waiting_tasks_always_moves_and_stays_within_its_bounds(bench)
     assert all(run.done for run in bench.plane.runs.values())
 
 
-def test_a_submission_that_was_logged_without_a_level_or_an_origin_is_read():
-    command = SubmitRun("k", "flow", ("a",), ((),), (TaskOptions(),))
+def test_a_submission_of_an_older_log_is_read_without_the_later_fields():
+    command = SubmitRun("k", "flow", ("a",), ((),), (TaskOptions(),), rules=Rules())
     at, ops = msgspec.msgpack.decode(encode(Batch(0.0, (ClientOp("c", 1, 1, command),))))
     for last in ("", "", "", [], [], [], -1, {}, [], None, [], [], [], None, 0):
         assert ops[0][-1].pop() == last, "fields are added at the end"

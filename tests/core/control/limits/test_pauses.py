@@ -133,7 +133,7 @@ def test_no_task_starts_during_its_pause_and_all_finish(bench, seed):
         options = {
             task: TaskOptions(retries=99, function=rng.choice("fg"), **rng.choice(limits)) for task in tasks
         }
-        run = bench.submit(tasks, options, rules=RULES, order=tuple(range(1, 10)) if seed % 2 else ())
+        run = bench.submit(tasks, options, order=tuple(range(1, 10)) if seed % 2 else ())
     bench.client(Reprioritize(run, 3, ("t3",)))
     while not all(run.done for run in bench.plane.runs.values()):
         for start in bench.take():

@@ -9,6 +9,7 @@ from agentflow.core.control.commands import (
     CallsMade,
     CancelRun,
     Completion,
+    Overdue,
     Rate,
     RegisterWorker,
     Report,
@@ -81,8 +82,10 @@ def test_an_attempt_that_was_given_up_counts_as_long_as_it_could_still_start(ben
     (a,) = bench.take()
     if how == "cancelled":
         bench.client(CancelRun(run), at=1.0)
+    elif how == "lost":
+        bench.apply(WorkerLost(a.worker, 1), at=1.0)
     else:
-        bench.apply(*[WorkerLost(a.worker, 1)] * (how == "lost"), at=1.0)
+        bench.apply(Overdue((a.attempt,)), at=1.0)
     assert (bench.take(), bench.plane.deadline) == ([], 1.0 + STALE_SECS + 10.0)
 
 

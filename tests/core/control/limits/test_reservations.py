@@ -100,7 +100,7 @@ def test_no_reservation_deadlocks_whatever_its_holders_wait_for(seed, longest_se
     assert all(run.done for run in made.plane.runs.values())
 
 
-def test_many_of_these_loads_deadlock_without_lapses():
+def test_many_of_these_loads_deadlock_in_an_older_log_without_lapses():
     deadlocks = 0
     for seed in range(10):
         try:

@@ -1,6 +1,7 @@
 """Which tasks the plane gives to a slot together, and in which order a run's tasks start."""
 
 import pytest
+from msgspec.structs import replace
 
 from agentflow.core.control.commands import Completion, Report, Settlement, SubmitRun, TaskOptions, WorkerLost
 from agentflow.core.control.rules import LARGE_BYTES, RULES, Rules
@@ -69,12 +70,18 @@ def test_a_batch_takes_no_longer_than_the_target(slot, secs):
     assert max(map(len, run_to_end(slot, secs=secs))) * secs <= max(RULES.target_secs, secs)
 
 
-@pytest.mark.parametrize(
-    "options", [TaskOptions(timeout=5.0), TaskOptions(resources=(("cpu", 1.0),)), TaskOptions(locks=("a",))]
-)
-def test_a_task_with_resources_locks_or_a_timer_in_the_plane_runs_alone(slot, options):
+@pytest.mark.parametrize("options", [TaskOptions(resources=(("cpu", 1.0),)), TaskOptions(locks=("a",))])
+def test_a_task_with_resources_or_locks_runs_alone(slot, options):
     slot.submit(independent(12), dict.fromkeys(independent(12), options))
     assert [len(each) for each in run_to_end(slot)] == [1] * 12
+
+
+@pytest.mark.parametrize(
+    ("rules", "are_batched"), [(RULES, True), (Rules(), False)], ids=["new", "older log"]
+)
+def test_tasks_with_a_timeout_share_a_batch_except_in_an_older_log(slot, rules, are_batched):
+    slot.submit(independent(12), dict.fromkeys(independent(12), TaskOptions(timeout=5.0)), rules=rules)
+    assert (len(run_to_end(slot)) < 12) == are_batched
 
 
 def test_a_worker_that_takes_no_batches_gets_none(bench):
@@ -179,7 +186,7 @@ def test_the_tasks_of_a_lost_batch_run_again_alone_and_use_up_no_retry(slot):
 
 
 def test_a_run_follows_the_rules_in_its_submission(slot):
-    slot.submit(independent(30), rules=Rules(max_tasks=3))
+    slot.submit(independent(30), rules=replace(RULES, max_tasks=3))
     assert max(map(len, run_to_end(slot))) == 3
 
 
@@ -198,8 +205,12 @@ def batches_of_pairs(bench, rules):
     return batches
 
 
-@pytest.mark.parametrize(("rules", "are_together"), [(RULES, True), (Rules(), False)])
-def test_many_slots_do_not_separate_the_large_inputs_of_a_task(bench, rules, are_together):
+@pytest.mark.parametrize(
+    ("rules", "are_together"), [(RULES, True), (Rules(), False)], ids=["new", "older log"]
+)
+def test_many_slots_do_not_separate_the_large_inputs_of_a_task_except_in_an_older_log(
+    bench, rules, are_together
+):
     assert ([33, 34, 35] in batches_of_pairs(bench, rules)) == are_together
 
 
@@ -212,7 +223,9 @@ def sizes_on_16_slots(bench, secs, cpu, **rules):
     bench.workers(slots=16, takes_batches=True)
     ids = tuple(map(str, range(1616)))
     bench.client(
-        SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=Rules(growth=64, **rules))
+        SubmitRun(
+            "", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=replace(RULES, growth=64, **rules)
+        )
     )
     ends = [Completion(start.attempt, Settlement.COMPLETED, 0.0, secs, cpu) for start in bench.take()]
     bench.apply(Report("worker-1", 1, tuple(ends)))
@@ -244,7 +257,7 @@ def test_a_snapshot_of_other_runs_has_no_cpu_share(bench):
 def test_quick_calls_among_those_that_wait_do_not_put_a_map_into_few_slots(bench, reports):
     bench.workers(slots=16, takes_batches=True)
     ids = tuple(map(str, range(336)))
-    rules = Rules(growth=256, cores=2, minimum_secs=0.01)
+    rules = replace(RULES, growth=256, cores=2, minimum_secs=0.01)
     bench.client(SubmitRun("", "map", ids, ((),) * len(ids), (TaskOptions(),), rules=rules))
     attempts = iter([start.attempt for start in bench.take()])
     for durations in reports:

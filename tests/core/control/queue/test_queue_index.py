@@ -12,7 +12,7 @@ from agentflow.core.control.limits.gate import Gate
 from agentflow.core.control.queue import listings
 from agentflow.core.control.queue.listings import Listing, Listings
 from agentflow.core.control.queue.queue_index import QueueIndex
-from agentflow.core.control.rules import RULES
+from agentflow.core.control.rules import RULES, Rules
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -36,7 +36,7 @@ def test_the_first_free_item_is_the_one_that_a_full_search_finds(seed):
 def test_a_free_slot_is_filled_without_a_look_at_every_key(bench, monkeypatch, shared):
     bench.workers(slots=4)
     options = {f"t{at}": TaskOptions(locks=(f"file-{at}", *shared)) for at in range(500)}
-    bench.submit({name: [] for name in options}, options, rules=RULES)
+    bench.submit({name: [] for name in options}, options)
     asked, is_open = [], Gate.is_open
     monkeypatch.setattr(Gate, "is_open", lambda *given: asked.append(given) or is_open(*given))
     bench.report(bench.take()[0])
@@ -87,7 +87,7 @@ def with_own_amounts(seed, rules):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_tasks_with_their_own_amounts_start_as_if_each_amount_were_tried_in_turn(seed):
+def test_tasks_with_their_own_amounts_start_as_in_an_older_log_which_tries_each_amount_in_turn(seed):
     one_by_one = msgspec.structs.replace(RULES, groups_amounts=False)
     assert with_own_amounts(seed, RULES).run(reload_every=7) == with_own_amounts(seed, one_by_one).run()
 
@@ -97,14 +97,14 @@ def test_the_order_of_a_run_decides_between_its_amounts(bench):
     options = {
         name: TaskOptions(resources=(("cpu", size),)) for name, size in [("later", 1.0), ("first", 2.0)]
     }
-    bench.submit({name: [] for name in options}, options, order=(2, 1), rules=RULES)
+    bench.submit({name: [] for name in options}, options, order=(2, 1))
     assert bench.names() == ["first"]
 
 
 def test_an_earlier_task_that_is_too_large_for_a_worker_does_not_cut_its_batches(bench):
     bench.workers(slots=1, cpu_cores=4, takes_batches=True)
-    bench.submit({"huge": []}, {"huge": TaskOptions(resources=(("cpu", 5.0),))}, rules=RULES)
-    bench.submit({f"t{at}": [] for at in range(50)}, rules=RULES, at=1.0)
+    bench.submit({"huge": []}, {"huge": TaskOptions(resources=(("cpu", 5.0),))})
+    bench.submit({f"t{at}": [] for at in range(50)}, at=1.0)
     bench.report(bench.take()[0])
     assert len(bench.take()) > 1
 
@@ -116,8 +116,8 @@ def test_the_queued_tasks_of_an_older_log_are_found_after_a_new_run_has_regroupe
         name: TaskOptions(resources=(("cpu", size),), locks=("a",) * (name == "locked"))
         for name, size in sizes.items()
     }
-    bench.submit({name: [] for name in options}, options)
-    bench.submit({"new": []}, {"new": TaskOptions(resources=(("cpu", 3.5),))}, rules=RULES)
+    bench.submit({name: [] for name in options}, options, rules=Rules())
+    bench.submit({"new": []}, {"new": TaskOptions(resources=(("cpu", 3.5),))})
     bench.report(bench.take()[0])
     assert bench.names() == ["large", "locked"]
 

@@ -96,7 +96,7 @@ def test_a_task_that_never_ends_does_not_starve_its_priority():
 @pytest.mark.parametrize("scarce", [{"locks": ("a",)}, {"resources": (("gpu", 1.0),)}, {"group": "g"}])
 def test_a_priority_that_is_served_elsewhere_still_gets_what_urgent_tasks_use(scarce):
     made = Load(
-        RegisterWorker("g", 1, group="g", slots=1, is_dedicated=True),
+        RegisterWorker("g", 1, group="g", slots=1, prefers_group=True, is_dedicated=True),
         RegisterWorker("w", 1, slots=4, resources=(("gpu", 1.0),)),
     )
     made.submit(0, "elsewhere", LOW, 300, 3.0, width=1)
@@ -160,7 +160,7 @@ def test_a_large_low_task_keeps_its_turn_while_it_collects_resources():
 
 def submit(bench, names, priority, at=None, **more):
     options = dict.fromkeys(names, TaskOptions(priority=priority, **more))
-    return bench.submit({name: [] for name in names}, options, rules=RULES, at=at)
+    return bench.submit({name: [] for name in names}, options, at=at)
 
 
 def low_turn(bench):
@@ -206,6 +206,6 @@ def test_the_one_task_that_fits_is_found_among_many_sizes_in_a_few_searches(benc
     options = {name: TaskOptions(resources=(("cpu", size),)) for name, size in sizes.items()}
     searches, choose = [], Turns.choose
     monkeypatch.setattr(Turns, "choose", lambda *given: searches.append(given) or choose(*given))
-    bench.submit({name: [] for name in options}, options, rules=RULES)
+    bench.submit({name: [] for name in options}, options)
     assert bench.names() == ["t0", "small"]
     assert len(searches) < 10
