@@ -8,10 +8,12 @@ import itertools
 import random
 import types
 from collections.abc import Container, Iterable
-from typing import Any
+from typing import Any, Final
 
 from agentflow.introspection.bytecode import Span, span_of
 from agentflow.introspection.global_generators import global_generator
+
+_LOG_METHODS: Final = {"debug", "info", "warning", "error", "exception", "critical"}
 
 
 def only_pauses(functions: Iterable[types.FunctionType], variables: Container[str] = ()) -> bool:
@@ -59,7 +61,9 @@ def _is_random(name: str, fn: types.FunctionType) -> bool:
 def only_pauses_or_logs(code: types.CodeType, name: str) -> bool:
     """Return whether code loads a variable only for a pause or a log record, also in its inner functions."""
     located, pauses = _located(code), pause_offsets(code)
-    records = _calls_of(located, {"debug", "info", "warning"})
+    # A call whose value is used, such as that of a metric named `error`, is no log record.
+    statements = {span for (_, span), (after, _) in itertools.pairwise(located) if after.opname == "POP_TOP"}
+    records = [span for span in _calls_of(located, _LOG_METHODS) if span in statements]
     loads = [(each, span) for each, span in located if _is_variable(each) and name in _names(each)]
     inner = [each for each in code.co_consts if type(each) is types.CodeType]
     return all(each.offset in pauses or _is_in(span, records) for each, span in loads) and all(

@@ -97,7 +97,11 @@ LOOPS = {
             until(lambda: held)""",
     "logged and used": """
         import logging
-        for rate in 1, 2: runs.append(cluster.map(lambda x: hold() or logging.debug(rate) or rate, [1]))""",
+        def tax(x): hold(); logging.debug(rate); return rate
+        for rate in 1, 2: runs.append(cluster.map(tax, [1]))""",
+    "passed to a function named error": """
+        def error(value): return value
+        for rate in 1, 2: runs.append(cluster.map(lambda x: hold() or error(rate), [1]))""",
     "key": """
         rate = {}
         for rate["value"] in 1, 2: runs.append(cluster.map(lambda x: hold() or abs(rate["value"]), [1]))""",
@@ -280,6 +284,12 @@ CORRECT = {
 ONLY_WARNED_OF = {
     "logged": twice(
         "log.debug(f'{batch}')\nreturn x", "batch = 1", "batch = 2", "from logging import root as log"
+    ),
+    "logged as an error": twice(
+        "if x is None: log.error('no row in %s', batch)\nreturn x",
+        "batch = 1",
+        "batch = 2",
+        "from logging import root as log",
     ),
     "pause": twice("time.sleep(delay)\nreturn x", "import time; delay = 0", "delay = 1e-6"),
     "token": twice("return len(token)", "token = 32 * 'a'", "token = 32 * 'b'"),
