@@ -10,7 +10,8 @@ Tasks with the same priority and retries wait in one FIFO lane, and a small heap
 the lanes. Operations therefore take constant time in the number of tasks, except `reprioritize`, which is
 logarithmic.
 
-A cluster serves tasks in the same order from its own queue, `core.control.queue.ready_queue.ReadyQueue`.
+A cluster has its own queue, `core.control.queue.ready_queue.ReadyQueue`, with the same scores. There, different
+priorities take turns.
 """
 
 from __future__ import annotations
