@@ -122,7 +122,7 @@ class Adversary:
 
     def cut(self, links: Iterable[tuple[str, str]]) -> None:
         """Repair all links, then cut these, each in one direction."""
-        self._bed.split()
+        self._bed.heal()
         for source, destination in links:
             self._bed.sim.cut(source, destination)
 

@@ -194,11 +194,14 @@ class Testbed:
 
     # --- faults -------------------------------------------------------------------------------------------
 
+    def heal(self) -> None:
+        """Restore all links that are cut. Those that are delayed or slow stay so."""
+        self.sim.heal()
+
     def split(self, *sides: Iterable[str]) -> None:
         """Repair all links, then cut those between the sides. A node on no side keeps all its links."""
-        self.sim.heal()
-        if sides:
-            self.sim.partition(*map(set, sides))
+        self.heal()
+        self.sim.partition(*map(set, sides))
 
     def isolate(self, *names: str) -> None:
         """Repair all links, then cut each of these nodes off from all others."""
@@ -323,12 +326,12 @@ class Testbed:
         elif draw < 0.8:
             self.restart(*self.rng.sample(servers, self.rng.choice([1, len(servers)])))
         else:
-            self.split()
+            self.heal()
         self.run(seconds)
 
     def repair(self) -> None:
         """End partitions, unreliability and slow links, and start the nodes that are down."""
-        self.split()
+        self.heal()
         self.unreliable(False)
         self.slow(0, *self._slower_ms)
         self.restart(*self.down)

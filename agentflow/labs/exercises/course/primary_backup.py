@@ -174,7 +174,7 @@ def _views(node: Any, seed: int) -> None:
     )
     bed.call("c1", "put", 0)
     _reply_without_backup(bed, first)
-    bed.split()
+    bed.heal()
     primary, backup, idle = bed.pair()
     _pings(bed)
     bed.isolate(idle)
@@ -192,7 +192,7 @@ def _views(node: Any, seed: int) -> None:
     bed.run(1.5)
     bed.isolate(backup)
     bed.stays("no live server has the data", for_long=seed % 2 == 0)
-    bed.split()
+    bed.heal()
     bed.call("c2", "get", 0)
     _first_ping(_Service(node, seed))
 
@@ -200,7 +200,7 @@ def _views(node: Any, seed: int) -> None:
 def _first_ping(bed: _Service) -> None:
     bed.isolate("s1", "s3")
     bed.run(0.11)
-    bed.split()
+    bed.heal()
     bed.expect(lambda: bed.view[1] == "s2", 2, "s2, which pinged first, did not become the primary")
 
 
@@ -262,7 +262,7 @@ def _returning_backup(node: Any, seed: int, link: tuple[str, str]) -> tuple[_Ser
     bed.isolate("s2")
     bed.call("c1", "put", 0)
     bed.delay(link)
-    bed.split()
+    bed.heal()
     bed.await_backup()
     bed.run(0.5)
     late = bed.undelay(link)
@@ -272,7 +272,7 @@ def _returning_backup(node: Any, seed: int, link: tuple[str, str]) -> tuple[_Ser
     bed.run(0.5)
     bed.call("c1", "append", 0)
     bed.delay(("s1", "s2"))
-    bed.split()
+    bed.heal()
     bed.await_backup()
     bed.run(0.5)
     return bed, late
@@ -291,7 +291,7 @@ def _failover(node: Any, seed: int) -> None:
         primary = bed.pair(pair[0])[0]
         bed.isolate("c1", pair[0], primary)
         bed.pair(pair[0], primary)
-        bed.split()
+        bed.heal()
         bed.finish("c1")
         bed.call("c1", "get", 0)
     bed.write_extremes("c1")
@@ -316,7 +316,7 @@ def _failover_to_a_former_primary(bed: _Service) -> None:
     for function in ("append", "put"):
         bed.call("c3", function, 0)
     bed.delay((new, old))
-    bed.split()
+    bed.heal()
     bed.pair()
     bed.deliver_copies(distinct(bed.messages(CLIENTS, [old])))
     bed.undelay((new, old))
@@ -371,7 +371,7 @@ def _deposed(node: Any, seed: int) -> None:
             NO_SPLIT_BRAIN,
         )
         bed.clocks(1, old)
-        bed.split()
+        bed.heal()
         bed.finish("c2")
         bed.call("c1", "get", 0)
     _lonely_primary(_Service(node, seed, 2))
@@ -410,7 +410,7 @@ def _lonely_primary(bed: _Service) -> None:
     bed.require(
         bed.waiting, f"c2 got a result from {old}, which can reach neither its backup nor v", NO_SPLIT_BRAIN
     )
-    bed.split()
+    bed.heal()
     bed.finish("c2")
     bed.call("c1", "get", 0)
 
@@ -421,7 +421,7 @@ def _late_messages(node: Any, seed: int) -> None:
         bed = _Service(node, seed, 2)
         bed.isolate("s2")
         bed.call("c1", "append", 0)
-        bed.split()
+        bed.heal()
         late = []
         for client in CLIENTS:
             bed.delay(link)
@@ -481,7 +481,7 @@ def _backup_ahead(bed: _Service) -> None:
         bed.await_removal(backup)
         for function in ("append", "put"):
             bed.call("c3", function, 0)
-        bed.split()
+        bed.heal()
         bed.pair()
     bed.run(1)
     bed.kill(primary)
@@ -520,7 +520,7 @@ def _late_view(node: Any, seed: int) -> None:
     bed.delay(("v", "s1"))
     bed.run(0.2)
     late = bed.undelay(("v", "s1"))
-    bed.split()
+    bed.heal()
     bed.pair()
     bed.deliver(late)
     bed.sim.cut("v", "s1")
@@ -537,7 +537,7 @@ def _many_views(bed: _Service) -> None:
     """Remove a backup and add it again, many times. Repeat the messages of those views before and after a transfer."""
     primary, backup = bed.pair()
     for _ in range(MANY_VIEWS // 2):
-        bed.split()
+        bed.heal()
         bed.pair()
         bed.call("c1", "append", 0)
         bed.split([backup], ["v"])
@@ -549,7 +549,7 @@ def _many_views(bed: _Service) -> None:
     bed.isolate(backup)
     bed.call("c1", "append", 0)
     bed.delay((primary, backup))
-    bed.split()
+    bed.heal()
     bed.await_backup()
     bed.run(0.5)
     bed.deliver_copies(late)
@@ -558,7 +558,7 @@ def _many_views(bed: _Service) -> None:
     bed.stays("its backup has got only messages of earlier views", view_rules.name)
 
     bed.undelay((primary, backup))
-    bed.split()
+    bed.heal()
     bed.run(2)
     bed.deliver_copies(each for each in late if each.source == "v")
     bed.sim.cut("v", primary)
@@ -595,7 +595,7 @@ def _uninformed_backup(bed: _Service) -> None:
     bed.run(0.5)
     calls = bed.messages([primary], [backup], before)
     before = len(bed.sent)
-    bed.split()
+    bed.heal()
     bed.await_backup()
     bed.run(0.5)
     transfer = distinct(bed.messages([primary], [backup], before))

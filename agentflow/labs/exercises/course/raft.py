@@ -118,7 +118,7 @@ def _reelection(node: Any, seed: int) -> None:
         away = [leader, bed.rng.choice(others)]
         bed.split(away, bed.without(*away))
         bed.elect(bed.without(*away))
-        bed.split()
+        bed.heal()
         bed.run(0.5)
     leader, *others = bed.elect()
     bed.split([leader], others[:2], others[2:])
@@ -174,7 +174,7 @@ def _resign(bed: RaftTestbed, winner: str) -> None:
     if not bed.until(lambda: bed.role(winner) != "leader", 2.1):
         bed.restart(winner)
     bed.run(ONE_WAY_SECS)
-    bed.split()
+    bed.heal()
 
 
 def _late_votes(node: Any, seed: int) -> None:
@@ -221,7 +221,7 @@ def _late_request(bed: RaftTestbed) -> None:
     bed.run_only(voter)
     bed.run(2 * ONE_WAY_SECS)
     requests = bed.between(candidate, voter)[-1:]
-    bed.split()
+    bed.heal()
     bed.until(lambda: not bed.is_ahead(candidate, voter), 3)
     if bed.role(voter) == "follower":  # a rejection has told it the term
         bed.deliver_copies(bed.between(early, voter) + requests)
@@ -240,7 +240,7 @@ def _deposed_leader(node: Any, seed: int) -> None:
     leader, follower = bed.agree(others)
     bed.kill(follower)
     bed.run(1.1)
-    bed.split()
+    bed.heal()
     bed.agree([leader, behind])
 
 
@@ -264,7 +264,7 @@ def _earlier_term_is_answered(bed: RaftTestbed, compacts_on: CompactsOn = None) 
     bed.expect(lambda: bed.role(old) != "leader", 1, claim)
     bed.kill(old)
     bed.restart(other)
-    bed.split()
+    bed.heal()
     bed.clocks(0.25, other)  # so that it does not win, but grants a pre-vote in the end
     leader, _ = bed.elect([behind, other])
     bed.deliver_copies(late)
@@ -277,7 +277,7 @@ def _candidate_follows(bed: RaftTestbed, compacts_on: CompactsOn = None) -> None
     bed.clocks(STOPPED, loser)
     bed.isolate(loser)
     bed.agree(bed.without(loser), compacts_on=compacts_on)
-    bed.split()
+    bed.heal()
     bed.until(lambda: bed.last(loser), 1)
     claim = f"{loser} has heard from the leader of its term, but is still a candidate"
     bed.require(bed.role(loser) != "candidate", claim)
@@ -304,7 +304,7 @@ def _election_timer(node: Any, seed: int) -> None:
     bed.isolate(behind)
     bed.agree([leader, follower])
     bed.kill(bed.raft.leader([leader, follower]))
-    bed.split()
+    bed.heal()
     bed.clocks(4, behind)
     bed.agree(bed.without(*bed.down))
     _deaf_leader(RaftTestbed(node, seed))
@@ -370,7 +370,7 @@ def _minority(node: Any, seed: int) -> None:
     bed.split([leader, follower], bed.without(leader, follower))
     bed.propose(leader, 2)
     bed.run(2)
-    bed.split()
+    bed.heal()
     bed.agree()
     _different_lags(RaftTestbed(node, seed, 5))
     _long_partition(RaftTestbed(node, seed))
@@ -387,7 +387,7 @@ def _long_partition(bed: RaftTestbed) -> None:
     bed.run(HEARTBEAT_SECS)
     bed.isolate(old)
     bed.agree(others)
-    bed.split()
+    bed.heal()
     bed.agree()
     bed.deliver_copies(distinct(bed.sent))
     bed.agree()
@@ -430,7 +430,7 @@ def _conflicts(node: Any, seed: int) -> None:
     bed.run(0.3)
     bed.split([leader, follower, third], [second, partner])
     bed.agree([leader, follower, third], 10)
-    bed.split()
+    bed.heal()
     bed.agree()
 
     # After a restart, a leader may resend the common prefix in batches that end before the conflict.
@@ -441,7 +441,7 @@ def _conflicts(node: Any, seed: int) -> None:
     bed.restart(bed.agree(rest)[0])
     bed.agree(rest)
     bed.restart(old)
-    bed.split()
+    bed.heal()
     bed.agree()
 
 
@@ -459,7 +459,7 @@ def _old_terms(node: Any, seed: int) -> None:
     bed.elect([first, third])
     bed.run(1)
     bed.kill(first)
-    bed.split()
+    bed.heal()
     bed.restart(second)
     bed.agree([second, third])
     bed.restart(first)
@@ -511,7 +511,7 @@ def _late_entries(node: Any, seed: int) -> None:
     bed.propose(leader)
     bed.run(0.025)
     bed.deliver(late[:1])
-    bed.split()
+    bed.heal()
     bed.agree(count=2)
     bed.deliver(late[1:2])
     bed.kill(leader)
@@ -559,7 +559,7 @@ def _requests_of_the_previous_term(bed: RaftTestbed, compacts_on: CompactsOn = N
     late = bed.between(leader, behind)[before - 4 :]
     bed.reelect(leader, [follower])
     bed.run(ENTRY_SECS)
-    bed.split()
+    bed.heal()
     bed.until(lambda: not bed.is_ahead(leader, behind), 1)
     bed.deliver_copies(late)
     before = len(bed.between(leader, behind))
@@ -628,7 +628,7 @@ def _late_rejection(bed: RaftTestbed, *, compacts: bool) -> list[str]:
     bed.isolate(third)
     bed.deliver_copies(rejections)
     bed.agree([leader, follower])
-    bed.split()
+    bed.heal()
     return [leader, follower, third]
 
 
@@ -645,7 +645,7 @@ def _second_term(bed: RaftTestbed, are_late: bool) -> None:
         bed.deliver(late)
     bed.kill(follower)
     bed.agree(rest)
-    bed.split()
+    bed.heal()
     second, *rest = bed.agree(bed.without(follower))
     if second != first:  # only `first` gets the next entry, so only it can be elected
         rest.remove(first)
@@ -653,7 +653,7 @@ def _second_term(bed: RaftTestbed, are_late: bool) -> None:
         bed.propose(second)
         bed.run(0.1)
         bed.kill(second)
-        bed.split()
+        bed.heal()
         first, *rest = bed.elect([first, *rest])
     bed.isolate(*rest[1:])
     bed.propose(first, 5)
@@ -671,7 +671,7 @@ def _shorter_log(bed: RaftTestbed) -> None:
     bed.run(HEARTBEAT_SECS)
     bed.clocks(STOPPED, first, follower)
     bed.agree(rest)
-    bed.split()
+    bed.heal()
     bed.clocks(1, first, follower)
     second, *_ = bed.agree()
     bed.split([second, first], bed.without(second, first))
@@ -679,7 +679,7 @@ def _shorter_log(bed: RaftTestbed) -> None:
     bed.run(ENTRY_SECS)
     majority = [first, follower, next(name for name in rest if name != second)]
     bed.kill(*bed.without(*majority))
-    bed.split()
+    bed.heal()
     bed.elect(majority)
     bed.run(ENTRY_SECS)
     bed.agree(majority)
@@ -693,7 +693,7 @@ def _unmatched_tail(node: Any, seed: int) -> None:
     bed.propose(old, 2)
     new, third = bed.elect(others)
     bed.kill(third)
-    bed.split()
+    bed.heal()
     bed.delay((old, new))
     bed.run(0.2)
     late = bed.undelay((old, new))
@@ -714,7 +714,7 @@ def _unmatched_tail(node: Any, seed: int) -> None:
     new, third = bed.elect(others)
     bed.kill(third)
     bed.propose(new, 6)
-    bed.split()
+    bed.heal()
     for _ in range(12):  # the first batches arrive twice
         bed.until(bed.next_message_of(old), HEARTBEAT_SECS)
         bed.deliver_copies(bed.between(new, old)[-1:])
@@ -735,7 +735,7 @@ def _rejections_are_no_copies(bed: RaftTestbed) -> None:
     bed.propose(leader, 4)
     for _ in range(5):
         bed.run(ENTRY_SECS)
-        bed.split()
+        bed.heal()
         bed.until(bed.next_message_of(stale), HEARTBEAT_SECS)
         bed.sim.cut(leader, stale)
         bed.propose(leader)
@@ -793,7 +793,7 @@ def _installation(node: Any, seed: int) -> None:
         if turn > 1:
             bed.restart(away)
         bed.unreliable(turn > 1)
-        bed.split()
+        bed.heal()
         bed.run(0.5)
         bed.repair()
         bed.agree()
@@ -812,7 +812,7 @@ def _snapshot_before_a_stale_tail(bed: RaftTestbed) -> None:
     bed.propose(old, 10)
     bed.agree(others)
     bed.restart(old)
-    bed.split()
+    bed.heal()
     bed.run(2 * HEARTBEAT_SECS)
     bed.agree()
 
@@ -841,7 +841,7 @@ def _late_snapshots(node: Any, seed: int) -> None:
     bed.run(0.03)
     bed.deliver(late)
     bed.run(0.2)
-    bed.split()
+    bed.heal()
     bed.agree()
     _snapshots_on_rejection(RaftTestbed(node, seed))
     _earlier_term_is_answered(RaftTestbed(node, seed), compacts_on="all")
@@ -863,7 +863,7 @@ def _different_snapshots(bed: RaftTestbed) -> None:
     late = bed.between(leader, follower)[-3:]
     bed.deliver(bed.undelay((follower, leader)))
     bed.run(ONE_WAY_SECS)
-    bed.split()
+    bed.heal()
     bed.agree()
     bed.deliver_copies(late)
 
@@ -879,7 +879,7 @@ def _different_snapshots(bed: RaftTestbed) -> None:
     bed.propose(leader, 5)  # a leader with small batches compacts entries that it has not sent yet
     bed.propose(leader, compacts_on="all")
     bed.agree([leader, third])
-    bed.split()
+    bed.heal()
     bed.deliver_copies(reversed(bed.between(leader, follower)[before:]))
     bed.agree()
 
@@ -926,7 +926,7 @@ def _snapshots_on_rejection(bed: RaftTestbed) -> None:
     bed.sim.cut(leader, behind)  # the first snapshot is lost
     bed.deliver(bed.undelay((behind, leader)))
     bed.run(0.03)
-    bed.split()
+    bed.heal()
     copies = bed.copies([(leader, behind)], 0.5)
     bed.agree(count=2)
     bed.deliver(copies)
@@ -963,7 +963,7 @@ def _follower_compacts_later(bed: RaftTestbed) -> None:
     bed.run(0.2)
     bed.kill(new)
     bed.run(0.01)
-    bed.split()
+    bed.heal()
     bed.restart(old)
     bed.elect([old, follower])
 
@@ -996,14 +996,14 @@ def _leader_compacts_later(bed: RaftTestbed) -> None:
     bed.propose(old, compacts_on="all")
     bed.run(0.03)
     bed.restart(old)
-    bed.split()
+    bed.heal()
     leader, follower, third = bed.elect()
     bed.sim.cut(follower, leader)
     bed.delay((third, leader))
     bed.propose(leader)
     bed.run(0.03)
     bed.deliver(bed.undelay((third, leader)))
-    bed.split()
+    bed.heal()
     bed.agree()
 
 

@@ -7,7 +7,7 @@ or misses a deadline of the statement. For example, this scenario makes a leader
     leader, follower, behind = bed.agree()            # an election; all nodes apply the command "x1"
     bed.isolate(behind)
     bed.agree([leader, follower], compacts_on="all")  # these two apply "x2!", and discard their logs
-    bed.split()                                       # repairs all links
+    bed.heal()                                       # repairs all links
     bed.agree()                                       # `behind` needs the snapshot before it can apply "x3"
 
 A test cannot make a node compact, but the given state machine does so for a command that ends in "!". In a class
@@ -127,7 +127,7 @@ class RaftTestbed(Testbed):
         """
         self.isolate(follower)
         self.agree([leader, third])
-        self.split()
+        self.heal()
         before = len(self.between(follower, leader))
         self.until(self.next_message_of(follower), HEARTBEAT_SECS)
         return self.between(follower, leader)[before:]

@@ -140,7 +140,7 @@ def _first_configurations(bed: ShardsTestbed) -> None:
     bed.separate_operations()
     bed.split(["c2"], members("g1"))
     bed.call("c2", "get", 0)
-    bed.split()
+    bed.heal()
     bed.change("join", "g1")
     bed.run(POLL_SECS)
     bed.each_shard("c2", "append")
@@ -238,7 +238,7 @@ def _old_owner(node: Any, seed: int) -> None:
     bed.deliver(of_configuration)
     bed.run(POLL_SECS)  # the shard leaves before the call is committed
     bed.deliver(bed.undelay(*acknowledgements))
-    bed.split()
+    bed.heal()
     bed.clocks(1, "c2", "c3")
     bed.finish(*bed.clients)
     bed.separate_operations()
@@ -260,7 +260,7 @@ def _outdated_clients(bed: ShardsTestbed) -> None:
     bed.begin("c1", "get", shard)
     bed.begin("c3", "append", shard)
     bed.run(POLL_SECS)
-    bed.split()
+    bed.heal()
     bed.finish("c1", "c3")
     bed.separate_operations()
     bed.call("c2", "get", shard)
@@ -279,7 +279,7 @@ def _unconfirmed_moves(bed: ShardsTestbed, shard: int) -> None:
         bed.change("move", shard, target)
         bed.pass_only(transfers, 2 * POLL_SECS)
     bed.connect_groups()
-    bed.split()
+    bed.heal()
     bed.finish("c3")
     bed.call("c2", "get", shard)
 
@@ -311,7 +311,7 @@ def _deposed_old_owner(bed: ShardsTestbed) -> None:
     bed.clocks(1, deposed)
     bed.run(2 * POLL_SECS)
     bed.undelay(*current)
-    bed.split()
+    bed.heal()
     bed.call("c2", "get", shard)
 
 
@@ -524,7 +524,7 @@ def _restarts(node: Any, seed: int) -> None:
         bed.isolate(*members("g1", "g2"))
         bed.run(0.02)
         bed.restart(*members("g1", "g2"))
-        bed.split()
+        bed.heal()
     bed.each_shard("c1", "get")
     _restart_after_each_step(ShardsTestbed(node, seed, clients=10).fill())
     _restarted_leaders(ShardsTestbed(node, seed).fill())
@@ -610,7 +610,7 @@ def _reach_without_majority(bed: ShardsTestbed, behind: str) -> None:
     bed.run(POLL_SECS)
     bed.hold_groups()
     bed.kill(leader)
-    bed.split()
+    bed.heal()
     bed.elect([follower, behind])
     bed.restart(leader)
 

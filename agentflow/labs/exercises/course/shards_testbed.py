@@ -269,7 +269,7 @@ class ShardsTestbed(Testbed):
         # A solution with fast timers has counted as far sooner, and must not reach the limit of a run.
         most = len(self.sent) + MOST["send"] // 2
         self.until(lambda: len(self.sent) > most, 125)
-        self.split()
+        self.heal()
         self.skip(600)
         self.run(POLL_SECS)
         self.clocks(1, *followers)
