@@ -1,4 +1,14 @@
-"""Lab 2: primary-backup replication with a view service."""
+"""Lab 2: primary-backup replication with a view service.
+
+Each test runs one or more scenarios. A scenario is a script of faults, and its docstring names the bug that it catches.
+
+Most scenarios assert little themselves. After every event, the testbed checks the changes of the view against the statement,
+and it checks each result for linearizability. So a scenario typically leads a wrong solution to lose or repeat a write, crashes
+the primary so that the backup's state is served, and ends with a `get` that shows the damage.
+
+See `Testbed` for the faults. `split` and `isolate` replace the previous partition. `delay` holds the messages of a link in
+flight until they are passed to `deliver`. A node whose clock is `STOPPED` handles messages, but does not ping or retry.
+"""
 
 from __future__ import annotations
 
@@ -80,6 +90,7 @@ class PrimaryBackup:
 CLIENTS = ("c1", "c2")
 
 MANY_VIEWS = 20
+"""More views than a counter of 4 bits can tell apart."""
 
 NO_SPLIT_BRAIN = "no split brain"
 
@@ -118,11 +129,14 @@ class _Service(Testbed):
     def view(self) -> tuple[Any, ...]:
         return self._views.view
 
-    def pair(self, *without: str) -> list[str]:
-        """Wait for a settled view with a backup; return its primary, its backup and the other servers."""
+    def await_pair(self, *without: str) -> list[str]:
+        """Wait for a view with a live primary and a live backup, neither of them in `without`.
+
+        Return the primary, the backup and the other servers.
+        """
         claim = "no view with a live primary and a live backup came"
         self.expect(lambda: not {None, *without, *self.down}.intersection(self.view[1:]), 4, claim)
-        self.run(0.5)
+        self.run(0.5)  # for the state transfer and the acknowledgement of the view
         return [*self.view[1:], *(name for name in self.servers if name not in self.view)]
 
     def await_backup(self) -> None:
@@ -141,7 +155,7 @@ class _Service(Testbed):
         yield
         self._why_unchanged = ""
 
-    def stays(self, why: str, violated: str = "", *, for_long: bool = False) -> None:
+    def require_same_view(self, why: str, violated: str = "", *, for_long: bool = False) -> None:
         """Fail if the view changes. Waiting `for_long` suits only a view that no silence may change."""
         with self.unchanged_view(why, violated):
             self.run(2)
@@ -163,8 +177,16 @@ class _Service(Testbed):
         return distinct(self.messages(self.names, destinations))[::-1]
 
 
+# --- views follow the live servers ------------------------------------------------------------------------
+
+
 def _views(node: Any, seed: int) -> None:
-    bed = _Service(node, seed)
+    _silent_servers(_Service(node, seed), waits_long=seed % 2 == 0)
+    _first_ping(_Service(node, seed))
+
+
+def _silent_servers(bed: _Service, *, waits_long: bool) -> None:
+    """Catch a view service that keeps a dead backup, recruits a dead server, or makes an idle server the primary."""
     first = bed.rng.choice(bed.servers)
     bed.isolate(*(name for name in bed.servers if name != first))
     bed.expect(
@@ -175,36 +197,43 @@ def _views(node: Any, seed: int) -> None:
     bed.call("c1", "put", 0)
     _reply_without_backup(bed, first)
     bed.heal()
-    primary, backup, idle = bed.pair()
+    primary, backup, idle = bed.await_pair()
     _pings(bed)
+
+    # The primary falls silent, and the only idle server is dead too.
     bed.isolate(idle)
     bed.run(1)
     bed.isolate(primary, idle)
     bed.expect(
         lambda: bed.view[1:] == (backup, None), 2, f"{backup} did not become the primary, without a backup,"
     )
+
+    # The former primary returns as the backup, and falls silent again.
     bed.isolate(idle)
-    bed.pair(idle)
+    bed.await_pair(idle)
     bed.isolate(primary, idle)
     bed.expect(lambda: bed.view[1:] == (backup, None), 2, f"the dead backup {primary} was not removed")
     bed.run(0.5)
+
+    # All servers fall silent. Then all return but the one that has the data.
     bed.isolate(*bed.servers)
     bed.run(1.5)
     bed.isolate(backup)
-    bed.stays("no live server has the data", for_long=seed % 2 == 0)
+    bed.require_same_view("no live server has the data", for_long=waits_long)
     bed.heal()
     bed.call("c2", "get", 0)
-    _first_ping(_Service(node, seed))
 
 
 def _first_ping(bed: _Service) -> None:
+    """Catch a view service that chooses the first primary by its name, and not by the first ping."""
     bed.isolate("s1", "s3")
-    bed.run(0.11)
+    bed.run(0.11)  # just over the longest interval between two pings
     bed.heal()
     bed.expect(lambda: bed.view[1] == "s2", 2, "s2, which pinged first, did not become the primary")
 
 
 def _reply_without_backup(bed: _Service, primary: str) -> None:
+    """Catch a primary without a backup that replies only at its next timer."""
     for _ in range(2):  # a reply from a timer may happen to be early once
         before = len(bed.sent)
         bed.begin("c1", "append", 0)
@@ -214,9 +243,9 @@ def _reply_without_backup(bed: _Service, primary: str) -> None:
 
 
 def _pings(bed: _Service) -> None:
-    """Count the pings of live servers, and then silence each one of the view for less than it takes to be dead."""
+    """Catch servers that ping too rarely, and a view service that considers a server dead too soon."""
     before = len(bed.sent)
-    bed.stays("all servers are alive")
+    bed.require_same_view("all servers are alive")
     for name in bed.servers:
         count = len(bed.messages([name], ["v"], before))
         bed.require(count >= 19, f"{name} has sent only {count} pings in 2 s")
@@ -230,25 +259,40 @@ def _pings(bed: _Service) -> None:
         bed.require(bed.view == view, f"{name} lost its role after a silence of less than 0.3 s")
 
 
+# --- a view waits for its acknowledgement -----------------------------------------------------------------
+
+
 def _acknowledgement(node: Any, seed: int) -> None:
-    bed = _Service(node, seed, 2)
+    _blocked_transfer(_Service(node, seed, 2))
+    _receipt_of_an_earlier_view(_Service(node, seed, 2))
+    _transfer_of_an_earlier_view(_Service(node, seed, 2))
+
+
+def _blocked_transfer(bed: _Service) -> None:
+    """Catch a view that is acknowledged, or changes, before the state has reached its backup."""
     bed.isolate("s2")
     bed.call("c1", "put", 0)
     bed.split(["s1"], ["s2"])
     bed.await_backup()
     why = "its backup does not have the state, so its primary cannot have acknowledged it"
-    bed.stays(why, view_rules.name, for_long=True)
+    bed.require_same_view(why, view_rules.name, for_long=True)
     bed.kill("s1")
     bed.begin("c2", "get", 0)
-    bed.stays(why, view_rules.name)
+    bed.require_same_view(why, view_rules.name)
 
-    bed, late = _returning_backup(node, seed, ("s2", "s1"))
+
+def _receipt_of_an_earlier_view(bed: _Service) -> None:
+    """Catch a primary that takes the receipt of an earlier transfer for that of the current one."""
+    late = _returning_backup(bed, ("s2", "s1"))
     bed.deliver(late)
     bed.run(0.5)
     bed.kill("s1")
-    bed.stays("its backup has confirmed only the state of an earlier view", view_rules.name)
+    bed.require_same_view("its backup has confirmed only the state of an earlier view", view_rules.name)
 
-    bed, late = _returning_backup(node, seed, ("s1", "s2"))
+
+def _transfer_of_an_earlier_view(bed: _Service) -> None:
+    """Catch a backup that installs the state of an earlier view in place of the current one."""
+    late = _returning_backup(bed, ("s1", "s2"))
     bed.undelay(("s1", "s2"))
     bed.deliver(late)
     bed.run(1)
@@ -256,9 +300,8 @@ def _acknowledgement(node: Any, seed: int) -> None:
     bed.call("c2", "get", 0)
 
 
-def _returning_backup(node: Any, seed: int, link: tuple[str, str]) -> tuple[_Service, list[Record]]:
+def _returning_backup(bed: _Service, link: tuple[str, str]) -> list[Record]:
     """Make s2 the backup again after it missed a write, with no transfer yet. Return late messages of its first transfer."""
-    bed = _Service(node, seed, 2)
     bed.isolate("s2")
     bed.call("c1", "put", 0)
     bed.delay(link)
@@ -267,6 +310,8 @@ def _returning_backup(node: Any, seed: int, link: tuple[str, str]) -> tuple[_Ser
     bed.run(0.5)
     late = bed.undelay(link)
     bed.run(1)
+
+    # s2 leaves the view, misses a write, and returns while nothing from s1 reaches it.
     bed.split(["s2"], ["v"])
     bed.await_removal("s2")
     bed.run(0.5)
@@ -275,38 +320,53 @@ def _returning_backup(node: Any, seed: int, link: tuple[str, str]) -> tuple[_Ser
     bed.heal()
     bed.await_backup()
     bed.run(0.5)
-    return bed, late
+    return late
+
+
+# --- a call survives two failovers ------------------------------------------------------------------------
 
 
 def _failover(node: Any, seed: int) -> None:
-    bed = _Service(node, seed, 4)
+    _retry_after_two_failovers(_Service(node, seed, 4))
+    _failover_to_a_former_primary(_Service(node, seed, 2, [*CLIENTS, "c3", "c4"]))
+
+
+def _retry_after_two_failovers(bed: _Service) -> None:
+    """Catch a transfer that leaves out the duplicate table, or the puts in it, so that a retried call runs twice.
+
+    It takes two failovers to reach a primary that knows of the call only from a transfer.
+    """
     for function in ("append", "put", "append"):
-        pair = bed.pair()[:2]
+        pair = bed.await_pair()[:2]
         bed.call("c2", "append", 0)
-        bed.sim.cut(pair[0], "c1")
+        bed.sim.cut(pair[0], "c1")  # the call of c1 runs, but its result is lost
         bed.begin("c1", function, 0)
         bed.run(0.5)
         bed.call("c2", "append", 0)
         bed.isolate("c1", pair[0])
-        primary = bed.pair(pair[0])[0]
+        primary = bed.await_pair(pair[0])[0]
         bed.isolate("c1", pair[0], primary)
-        bed.pair(pair[0], primary)
+        bed.await_pair(pair[0], primary)
         bed.heal()
         bed.finish("c1")
         bed.call("c1", "get", 0)
     bed.write_extremes("c1")
     for _ in range(2):  # the third primary has them from a transfer
-        bed.kill(bed.pair()[0])
+        bed.kill(bed.await_pair()[0])
     bed.read_extremes("c2")
-    _failover_to_a_former_primary(_Service(node, seed, 2, [*CLIENTS, "c3", "c4"]))
 
 
 def _failover_to_a_former_primary(bed: _Service) -> None:
-    """Depose a primary that has calls of which no other server knows. It gets them again as the backup, and takes over."""
-    old, new = bed.pair()
+    """Catch a former primary that merges a transfer into its old state, and a transfer that leaves out the entries of gets.
+
+    The primary is deposed with calls of which no other server knows. It gets them again as the backup, and takes over.
+    """
+    old, new = bed.await_pair()
     bed.call("c2", "append", 0)
     for function in ("append", "get"):  # only the entry of the get shows that the append has run
         bed.call("c4", function, 0)
+
+    # Only the old primary gets these calls, and their clients stop retrying.
     bed.split([old], [new])
     for client, key in UNCONFIRMED:
         bed.begin(client, "append", key)
@@ -315,12 +375,16 @@ def _failover_to_a_former_primary(bed: _Service) -> None:
     bed.isolate(old)
     for function in ("append", "put"):
         bed.call("c3", function, 0)
+
+    # It returns as the backup, and gets the calls again before the transfer.
     bed.delay((new, old))
     bed.heal()
-    bed.pair()
+    bed.await_pair()
     bed.deliver_copies(distinct(bed.messages(CLIENTS, [old])))
     bed.undelay((new, old))
     bed.run(1)
+
+    # It takes over, and must not run the old append of c4 again.
     bed.kill(new)
     bed.call("c3", "get", 0)
     bed.deliver_copies(distinct(bed.messages(["c4"], [old])))
@@ -330,10 +394,16 @@ def _failover_to_a_former_primary(bed: _Service) -> None:
         bed.call("c3", "get", key)
 
 
+# --- clients remember the primary -------------------------------------------------------------------------
+
+
 def _few_queries(node: Any, seed: int) -> None:
-    """Count the queries before and after a failover, which a client cannot follow by guessing."""
+    """Catch a client that asks the view service for every call, or polls it.
+
+    The queries are counted before and after a failover, which a client cannot follow by guessing.
+    """
     bed = _Service(node, seed, 2)
-    primary, _ = bed.pair()
+    primary, _ = bed.await_pair()
     _count_queries(bed)
     bed.kill(primary)
     _count_queries(bed)
@@ -351,42 +421,55 @@ def _count_queries(bed: _Service) -> None:
     )
 
 
+# --- a deposed primary does not reply ---------------------------------------------------------------------
+
+
 def _deposed(node: Any, seed: int) -> None:
-    """Give a deposed primary a read, a write, and writes that do not change the value that it has."""
+    # The last two are writes that do not change the value that the deposed primary has.
     for function, text in (("get", None), ("append", None), ("append", ""), ("put", "x")):
-        bed = _Service(node, seed)
-        old, new, _ = bed.pair()
-        bed.call("c1", "put", 0, "x")
-        bed.call("c2", "get", 0)
-        bed.clocks(STOPPED, old)
-        bed.split([old, "c2"], ["v"])
-        bed.pair(old)
-        bed.sim.cut("c1", old)
-        bed.call("c1", "append", 0)
-        bed.begin("c2", function, 0, text)
-        bed.run(1)
-        bed.require(
-            bed.waiting,
-            f"c2 got a result although it knows only {old}, which {new} has replaced",
-            NO_SPLIT_BRAIN,
-        )
-        bed.clocks(1, old)
-        bed.heal()
-        bed.finish("c2")
-        bed.call("c1", "get", 0)
+        _call_at_a_deposed_primary(_Service(node, seed), function, text)
     _lonely_primary(_Service(node, seed, 2))
     _deposed_during_transfer(_Service(node, seed))
 
 
+def _call_at_a_deposed_primary(bed: _Service, function: str, text: str | None) -> None:
+    """Catch a primary that answers some kind of call without its backup, and a backup that accepts calls of an old view."""
+    old, new, _ = bed.await_pair()
+    bed.call("c1", "put", 0, "x")
+    bed.call("c2", "get", 0)
+
+    # Neither the old primary nor c2 learns of the next view, in which c1 changes the value.
+    bed.clocks(STOPPED, old)
+    bed.split([old, "c2"], ["v"])
+    bed.await_pair(old)
+    bed.sim.cut("c1", old)
+    bed.call("c1", "append", 0)
+
+    bed.begin("c2", function, 0, text)
+    bed.run(1)
+    bed.require(
+        bed.waiting,
+        f"c2 got a result although it knows only {old}, which {new} has replaced",
+        NO_SPLIT_BRAIN,
+    )
+    bed.clocks(1, old)
+    bed.heal()
+    bed.finish("c2")
+    bed.call("c1", "get", 0)
+
+
 def _deposed_during_transfer(bed: _Service) -> None:
-    """Give the old primary a call while its successor waits for the receipt of a transfer."""
-    old, new, idle = bed.pair()
+    """Catch a new primary that still accepts a call forwarded in the old view, so that the deposed primary replies.
+
+    The old primary gets the call while its successor waits for the receipt of a transfer.
+    """
+    old, new, idle = bed.await_pair()
     for client in CLIENTS:
         bed.call(client, "append", 0)
     bed.delay((idle, new))
     bed.clocks(STOPPED, old)
     bed.split([old, "c2"], ["v"])
-    bed.pair(old)
+    bed.await_pair(old)
     bed.begin("c2", "append", 0)
     bed.run(0.5)
     bed.deliver(bed.undelay((idle, new)))
@@ -395,8 +478,11 @@ def _deposed_during_transfer(bed: _Service) -> None:
 
 
 def _lonely_primary(bed: _Service) -> None:
-    """Leave a primary alone with a client for a long time. It cannot tell whether it has been replaced."""
-    old, _ = bed.pair()
+    """Catch a primary that gives up on its backup after many retries or a long time, and replies alone.
+
+    It is alone with a client for a day, and cannot tell whether it has been replaced.
+    """
+    old, _ = bed.await_pair()
     for client in CLIENTS:
         bed.call(client, "append", 0)
     bed.split([old, "c2"], bed.without(old, "c2"))
@@ -415,28 +501,45 @@ def _lonely_primary(bed: _Service) -> None:
     bed.call("c1", "get", 0)
 
 
-def _late_messages(node: Any, seed: int) -> None:
-    """Deliver old state transfers and forwarded calls to the backup, and old acknowledgements to the primary."""
-    for link in (("s1", "s2"), ("s2", "s1")):
-        bed = _Service(node, seed, 2)
-        bed.isolate("s2")
-        bed.call("c1", "append", 0)
-        bed.heal()
-        late = []
-        for client in CLIENTS:
-            bed.delay(link)
-            bed.await_backup()
-            bed.begin(client, "append", 0)
-            bed.run(0.5)
-            late += bed.undelay(link)
-            bed.finish(client)
-        bed.call("c1", "append", 0)
-        bed.pair()
-        bed.crash_during_call("s1", "s2", late)
+# --- messages may arrive late -----------------------------------------------------------------------------
 
-    # Of the messages about two concurrent calls, each in turn is the only one that reaches the backup.
-    bed = _Service(node, seed, 2)
-    primary, backup = bed.pair()
+
+def _late_messages(node: Any, seed: int) -> None:
+    for link in (("s1", "s2"), ("s2", "s1")):
+        _late_messages_on(_Service(node, seed, 2), link)
+    _concurrent_calls(_Service(node, seed, 2))
+    _long_view(_Service(node, seed, 2))
+    _backup_ahead(_Service(node, seed, 2, [*CLIENTS, "c3"]))
+    _backup_ahead_of_the_next_primary(_Service(node, seed))
+
+
+def _late_messages_on(bed: _Service, link: tuple[str, str]) -> None:
+    """Catch a backup that installs a late transfer again, or a primary that counts an old acknowledgement for a new call.
+
+    The first needs the link from the primary s1 to the backup s2, and the second the link back.
+    """
+    bed.isolate("s2")
+    bed.call("c1", "append", 0)
+    bed.heal()
+    late = []
+    for client in CLIENTS:
+        bed.delay(link)
+        bed.await_backup()
+        bed.begin(client, "append", 0)
+        bed.run(0.5)
+        late += bed.undelay(link)
+        bed.finish(client)
+    bed.call("c1", "append", 0)
+    bed.await_pair()
+    bed.crash_during_call("s1", "s2", late)
+
+
+def _concurrent_calls(bed: _Service) -> None:
+    """Catch a backup that runs two concurrent calls in another order than its primary.
+
+    Of the messages about the two calls, each in turn is the only one that reaches the backup.
+    """
+    primary, backup = bed.await_pair()
     for client in CLIENTS:
         bed.call(client, "get", 0)
     for key in range(4):
@@ -449,14 +552,14 @@ def _late_messages(node: Any, seed: int) -> None:
     bed.kill(primary)
     for key in range(4):
         bed.call("c1", "get", key)
-    _long_view(_Service(node, seed, 2))
-    _backup_ahead(_Service(node, seed, 2, [*CLIENTS, "c3"]))
-    _backup_ahead_of_the_next_primary(_Service(node, seed))
 
 
 def _long_view(bed: _Service) -> None:
-    """Repeat the messages of a view with many calls, a day later, while the backup lacks the next call."""
-    primary, backup = bed.pair()
+    """Catch sequence numbers that wrap around, and a backup that installs a transfer again after many calls or a long time.
+
+    The messages of a view with many calls are repeated a day later, while the backup lacks the next call.
+    """
+    primary, backup = bed.await_pair()
     for number in range(MANY):
         bed.call("c1", "append", number // 10)  # many keys keep each history short
     bed.clocks(STOPPED, "v")  # so that it takes no server for dead
@@ -468,8 +571,11 @@ def _long_view(bed: _Service) -> None:
 
 
 def _backup_ahead(bed: _Service) -> None:
-    """Remove a backup that has accepted a call which its primary may then drop. It returns, and takes over."""
-    primary, backup = bed.pair()
+    """Catch a returning backup that merges a transfer into its old state, and so keeps a call that its primary has dropped.
+
+    The backup accepts a call, and is removed before the primary hears of that. It returns, and takes over.
+    """
+    primary, backup = bed.await_pair()
     bed.call("c2", "append", 0)
     for client, key in UNCONFIRMED:
         bed.delay((backup, primary))
@@ -482,7 +588,7 @@ def _backup_ahead(bed: _Service) -> None:
         for function in ("append", "put"):
             bed.call("c3", function, 0)
         bed.heal()
-        bed.pair()
+        bed.await_pair()
     bed.run(1)
     bed.kill(primary)
     bed.clocks(1, *CLIENTS)
@@ -492,14 +598,21 @@ def _backup_ahead(bed: _Service) -> None:
 
 
 def _backup_ahead_of_the_next_primary(bed: _Service) -> None:
-    """Remove a backup that has accepted a call which the next primary never gets. It returns, and takes over."""
-    primary, backup, idle = bed.pair()
+    """Catch a returning backup that refuses a transfer because its own state has run more calls.
+
+    The backup is removed with a call that the next primary never gets. It returns, and takes over.
+    """
+    primary, backup, idle = bed.await_pair()
     bed.call("c1", "append", 0)
+
+    # The backup accepts a call whose acknowledgement never arrives, and the idle server replaces it.
     bed.delay((backup, primary), (idle, primary))
     bed.begin("c1", "append", 0)
     bed.clocks(STOPPED, "c1")
     bed.split([backup], ["v"])
-    bed.pair(backup)
+    bed.await_pair(backup)
+
+    # The transfer completes, but the call does not follow it. Then the idle server becomes the primary.
     bed.delay((primary, idle))
     bed.deliver(bed.undelay((idle, primary)))
     bed.run(0.2)
@@ -513,32 +626,42 @@ def _backup_ahead_of_the_next_primary(bed: _Service) -> None:
     bed.call("c2", "get", 0)
 
 
+# --- views may arrive late --------------------------------------------------------------------------------
+
+
 def _late_view(node: Any, seed: int) -> None:
-    bed = _Service(node, seed, 2)
-    bed.isolate("s2")
-    bed.call("c1", "append", 0)
-    bed.delay(("v", "s1"))
-    bed.run(0.2)
-    late = bed.undelay(("v", "s1"))
-    bed.heal()
-    bed.pair()
-    bed.deliver(late)
-    bed.sim.cut("v", "s1")
-    bed.call("c1", "append", 0)
-    bed.kill("s1")
-    bed.call("c1", "get", 0)
+    _view_without_backup(_Service(node, seed, 2))
     _many_views(_Service(node, seed, 2))
     _late_pings(_Service(node, seed))
     _uninformed_backup(_Service(node, seed, 2))
     _replaced_backup(_Service(node, seed))
 
 
+def _view_without_backup(bed: _Service) -> None:
+    """Catch a primary that goes back to an older view, in which it has no backup, and so replies alone."""
+    bed.isolate("s2")
+    bed.call("c1", "append", 0)
+    bed.delay(("v", "s1"))
+    bed.run(0.2)
+    late = bed.undelay(("v", "s1"))
+    bed.heal()
+    bed.await_pair()
+    bed.deliver(late)
+    bed.sim.cut("v", "s1")  # or the reply to its next ping would correct the view
+    bed.call("c1", "append", 0)
+    bed.kill("s1")
+    bed.call("c1", "get", 0)
+
+
 def _many_views(bed: _Service) -> None:
-    """Remove a backup and add it again, many times. Repeat the messages of those views before and after a transfer."""
-    primary, backup = bed.pair()
+    """Catch view numbers that wrap around or are compared as text, and an acknowledgement that does not name its view.
+
+    A backup is removed and added many times. The messages of those views are repeated before and after a transfer.
+    """
+    primary, backup = bed.await_pair()
     for _ in range(MANY_VIEWS // 2):
         bed.heal()
-        bed.pair()
+        bed.await_pair()
         bed.call("c1", "append", 0)
         bed.split([backup], ["v"])
         bed.await_removal(backup)
@@ -546,6 +669,8 @@ def _many_views(bed: _Service) -> None:
     bed.run(0.5)
     # Old calls would run in the next view, and so move its numbers past those of the earlier views.
     late = [each for each in bed.old_messages("v", primary, backup) if each.source not in CLIENTS]
+
+    # The backup misses a write, and returns. Only old messages reach it, so it must not take over.
     bed.isolate(backup)
     bed.call("c1", "append", 0)
     bed.delay((primary, backup))
@@ -555,8 +680,9 @@ def _many_views(bed: _Service) -> None:
     bed.deliver_copies(late)
     bed.run(0.5)
     bed.isolate(primary)
-    bed.stays("its backup has got only messages of earlier views", view_rules.name)
+    bed.require_same_view("its backup has got only messages of earlier views", view_rules.name)
 
+    # The transfer completes. Then the old views arrive, and the old messages between the servers.
     bed.undelay((primary, backup))
     bed.heal()
     bed.run(2)
@@ -568,8 +694,11 @@ def _many_views(bed: _Service) -> None:
 
 
 def _late_pings(bed: _Service) -> None:
-    """Repeat old pings of live servers, which change nothing. Then repeat those of a primary that has just crashed."""
-    primary, *_ = bed.pair()
+    """Catch a view service that takes an old ping for a restart, or lets it undo the acknowledgement of the view.
+
+    Old pings of live servers must change nothing, and those of a crashed primary must not prevent the failover.
+    """
+    primary, *_ = bed.await_pair()
     bed.call("c1", "append", 0)
     pings = bed.old_messages("v")
     with bed.unchanged_view("all servers are alive, and only old pings were repeated"):
@@ -582,10 +711,15 @@ def _late_pings(bed: _Service) -> None:
 
 
 def _uninformed_backup(bed: _Service) -> None:
-    """Remove a backup and add it again without its knowledge. It gets old and new calls before it learns of the view."""
-    primary, backup = bed.pair()
+    """Catch a backup that confuses two views with the same primary: it accepts calls of the wrong one, or skips the transfer.
+
+    It is removed and added again without its knowledge, and gets old and new calls before it learns of the view.
+    """
+    primary, backup = bed.await_pair()
     for client in CLIENTS:
         bed.call(client, "append", 0)
+
+    # The backup hears neither of this call nor of its removal.
     before = len(bed.sent)
     bed.delay((primary, backup), ("v", backup))
     bed.begin("c2", "append", 0)
@@ -594,6 +728,8 @@ def _uninformed_backup(bed: _Service) -> None:
     bed.await_removal(backup)
     bed.run(0.5)
     calls = bed.messages([primary], [backup], before)
+
+    # It is added again, and the transfer and another call are held up too.
     before = len(bed.sent)
     bed.heal()
     bed.await_backup()
@@ -601,6 +737,8 @@ def _uninformed_backup(bed: _Service) -> None:
     transfer = distinct(bed.messages([primary], [backup], before))
     bed.begin("c1", "append", 0)
     bed.run(0.02)
+
+    # The primary's messages reach it first, then the view, and at last a copy of the transfer.
     bed.undelay((primary, backup))
     bed.run(0.5)
     bed.deliver(calls)
@@ -613,12 +751,15 @@ def _uninformed_backup(bed: _Service) -> None:
 
 
 def _replaced_backup(bed: _Service) -> None:
-    """Give a primary a call, and the replies of its former backup, while it waits for the receipt of a transfer."""
-    primary, backup, idle = bed.pair()
+    """Catch a primary that counts an acknowledgement from its former backup for a call that the new backup lacks.
+
+    It gets the call and the old replies while it waits for the receipt of a transfer.
+    """
+    primary, backup, idle = bed.await_pair()
     bed.call("c1", "append", 0)
     bed.delay((idle, primary))
     bed.kill(backup)
-    bed.pair()
+    bed.await_pair()
     bed.begin("c1", "append", 0)
     bed.run(0.02)
     bed.deliver_copies(distinct(bed.messages([backup], [primary])))
@@ -629,7 +770,11 @@ def _replaced_backup(bed: _Service) -> None:
     bed.call("c2", "get", 0)
 
 
+# --- random faults, and other orders of events ------------------------------------------------------------
+
+
 def _churn(node: Any, seed: int) -> None:
+    """Look for bugs that no script aims at, with busy clients, an unreliable network, silent servers and old messages."""
     bed = _Service(node, seed)
     bed.keep_busy(CLIENTS, [0])
     for _ in range(4):
@@ -646,7 +791,10 @@ def _churn(node: Any, seed: int) -> None:
 
 
 def _every_order(node: Any, seed: int) -> None:
-    """Steer a search through a failover, stage by stage, and look for a stale read at the old primary."""
+    """Catch a stale read at a deposed primary, in any order of events that a bounded search reaches.
+
+    The search is steered through a failover stage by stage. Each begins in the state that met the previous `goal`.
+    """
 
     def view(state: Any) -> tuple[Any, ...]:
         return view_of(state["v"])
@@ -658,12 +806,14 @@ def _every_order(node: Any, seed: int) -> None:
     stale = [("v", "s1"), ("v", "c2"), ("c2", "v")]
     calm = {"timers": ["v"]}
     stages: list[dict[str, Any]] = [
+        # s1 becomes the primary and s2 its backup, and c2 writes.
         {"goal": after(0), "off": {"nodes": ["s2"]}},
         {"goal": lambda state: view(state) == (2, "s1", "s2"), "prune": after(1)},
         {"do": [("c2", ("put", 0, "first"))], "goal": has_replies(1), "off": calm},
         {"goal": lambda state: "first" in repr(vars(state["s2"])), "off": calm},
         # The primary knows of its backup, so its next reply shows that the transfer is complete.
         {"do": [("c2", ("append", 0, "x"))], "goal": has_replies(2), "off": calm},
+        # s2 takes over without the knowledge of s1 and c2. Then c1 writes, and both clients read.
         {
             "goal": lambda state: view(state)[1] == "s2",
             "prune": after(2),

@@ -1,4 +1,9 @@
-"""The testbed of the lab on shards that move."""
+"""The testbed of lab 5, on shards that move between Raft groups. Its methods are the steps of the scenarios in `shards`.
+
+A student chooses the messages, so the testbed cannot tell from their contents how far a move has got. It waits for as long as the
+statement allows a step to take, makes a call that only the new owner can answer, or delivers the messages between groups in
+rounds. All times are virtual.
+"""
 
 from __future__ import annotations
 
@@ -16,13 +21,47 @@ SHARDS: Final = range(6)
 POLL_SECS: Final = 0.55
 """A group with a leader has asked for the next configuration by then, and committed it."""
 
+_MOVE_SECS: Final = 3
+"""By the statement, a move between two groups that have a majority takes at most this long."""
+
 _LONGEST_LOG: Final = 20
 """By the statement of lab 4, a server takes a snapshot before its log is longer."""
+
+_ELECTION_SECS: Final = 1.1
+"""The longest election timeout that the Raft lab allows is 1 s. The rest is for the votes."""
+
+_SLOW_CLOCK: Final = 0.1
+"""At this rate, even the shortest election timeout, 0.3 s, outlasts `_ELECTION_SECS`."""
+
+_REPLY_SECS: Final = 3
+"""How long `lose_results` waits for the owners to reply."""
+
+_REPLY_CHECK_SECS: Final = 0.02
+"""How often it looks for their replies."""
+
+_ROUND_SECS: Final = 0.05
+"""While the messages between groups are filtered, they are collected for this long and then delivered together."""
+
+_ARRIVAL_ROUNDS: Final = 3
+"""How many rounds of messages `stop_on_arrival` delivers one by one, before it lets the groups talk freely."""
+
+_LOSS_SECS: Final = 0.3
+"""For how long `lose_first_attempts` loses the messages of each type."""
+
+_COUNTED_SECS: Final = 125
+"""For just over two minutes of `wait_for_minutes`, timers fire on time, so that a limit on retries runs out."""
+
+_SKIPPED_SECS: Final = 600
+"""Then ten more minutes pass at once, so that a deadline on a clock expires."""
 
 
 def members(*groups: str) -> list[str]:
     """Return the servers of some groups."""
     return [group + letter for group in groups for letter in "abc"]
+
+
+def _group_of(server: str) -> str:
+    return server[:-1]
 
 
 def links(sources: Sequence[str], destinations: Sequence[str]) -> list[tuple[str, str]]:
@@ -48,7 +87,7 @@ class ShardsTestbed(Testbed):
         self.clients = [f"c{number}" for number in range(1, clients + 1)]
         self.owners: list[str] = []
         self._owners_before: list[str] = []
-        self._held: dict[str, int] = {}
+        self._unanswered: dict[str, int] = {}
         """The key of each client whose result is lost, until it may retry."""
         nodes = dict.fromkeys(members(*self.groups), node.Server)
         nodes |= {"controller": node.Controller, **dict.fromkeys(self.clients, node.Client)}
@@ -73,7 +112,7 @@ class ShardsTestbed(Testbed):
         """Move a shard, and run until its new owner serves it."""
         of_old_owner = links(self._servers_of(shard), ["c1"])
         self.change("move", shard, target)
-        self.delay(*of_old_owner)
+        self.delay(*of_old_owner)  # so that only the new owner can answer the get
         self.run(POLL_SECS)
         self.call("c1", "get", shard)
         self.undelay(*of_old_owner)
@@ -102,13 +141,14 @@ class ShardsTestbed(Testbed):
             self.call("c1", "get", shard)
         self.delay(*links(servers, list(shards)))
         for client, shard in shards.items():
-            self._held[client] = self.new_key(shard)
-            self.begin(client, function, self._held[client])
+            self._unanswered[client] = self.new_key(shard)
+            self.begin(client, function, self._unanswered[client])
+        # Each client retries until the owner's leader has replied to it, and is then stopped.
         calling = dict(shards)
-        end = self.sim.now + 3
+        end = self.sim.now + _REPLY_SECS
         while calling and self.sim.now < end:
             since = len(self.sent)
-            self.run(0.02)
+            self.run(_REPLY_CHECK_SECS)
             for client, shard in list(calling.items()):
                 leader = self.raft.leader(self._servers_of(shard))
                 if self.messages([leader], [client], since):
@@ -119,9 +159,9 @@ class ShardsTestbed(Testbed):
     def retry(self, shards: Sequence[int] = SHARDS) -> None:
         """Change the keys of the calls with lost results on some shards, let their clients go on, and read the keys."""
         servers = members(*self.groups)
-        keys = {client: key for client, key in self._held.items() if key % len(SHARDS) in shards}
+        keys = {client: key for client, key in self._unanswered.items() if key % len(SHARDS) in shards}
         for client, key in keys.items():
-            del self._held[client]
+            del self._unanswered[client]
             self.call("c1", "append", key)
         # After a put, a lost result cannot be derived from the value. The append has seen that the call ran.
         for key in list(keys.values())[::3]:
@@ -154,8 +194,8 @@ class ShardsTestbed(Testbed):
         """Restart all servers, and run until each group has a leader. Those are very likely these, but need not be."""
         voters = [name for name in members(*self.groups) if name not in leaders]
         self.restart(*leaders, *voters)
-        self.clocks(0.1, *voters)
-        self.until(lambda: all(self.raft.leader(members(group)) for group in self.groups), 1.1)
+        self.clocks(_SLOW_CLOCK, *voters)  # so that the chosen servers time out first
+        self.until(lambda: all(self.raft.leader(members(group)) for group in self.groups), _ELECTION_SECS)
         self.clocks(1, *voters)
         self.leaders()
 
@@ -176,9 +216,10 @@ class ShardsTestbed(Testbed):
     def promote(self, behind: Sequence[str]) -> None:
         """Start a server of each group that was down, and leave it as the only one that can win the next election."""
         for name in behind:
-            group = name[:-1]
+            group = _group_of(name)
             leader, other = self.elect([each for each in members(group) if each != name])
             self.restart(name)
+            # The next commit needs the returning server, and leaves its log ahead of the other follower's.
             self.kill(other)
             self.call("c1", "put", self.new_key(self._kept_by(group)))
             self.kill(leader)
@@ -217,9 +258,9 @@ class ShardsTestbed(Testbed):
         self.hold_groups()
         self.run(POLL_SECS)
         of_old_owner = links(members(self._owners_before[shard]), ["c1"])
-        self.delay(*of_old_owner)
+        self.delay(*of_old_owner)  # so that the get returns only once the shard has arrived
         self.begin("c1", "get", self.new_key(shard))
-        for _ in range(3):
+        for _ in range(_ARRIVAL_ROUNDS):
             leaders = self.leaders()
             to_leaders = [each for each in self.take_round() if each.destination in leaders]
             types.update(each.type for each in to_leaders)
@@ -243,33 +284,38 @@ class ShardsTestbed(Testbed):
         before = len(self.sent)
 
         def is_between_groups(sent: Record) -> bool:
-            return len({sent.source[:-1], sent.destination[:-1]}.intersection(self.groups)) == 2
+            return len({_group_of(sent.source), _group_of(sent.destination)}.intersection(self.groups)) == 2
 
-        self.until(lambda: any(map(is_between_groups, self.sent[before:])), 3)
+        self.until(lambda: any(map(is_between_groups, self.sent[before:])), _MOVE_SECS)
 
     def lose_first_attempts(self, seconds: float) -> None:
         """Let time pass, and lose each message between groups for a while after the first of its type."""
-        first: dict[str, float] = {}
-        self._filter_rounds(lambda sent: sent.time > first.setdefault(sent.type, sent.time) + 0.3, seconds)
+        first_sent: dict[str, float] = {}
+
+        def is_later_attempt(sent: Record) -> bool:
+            return sent.time > first_sent.setdefault(sent.type, sent.time) + _LOSS_SECS
+
+        self._filter_rounds(is_later_attempt, seconds)
         self.connect_groups()
 
     def _filter_rounds(self, passes: Callable[[Record], bool], seconds: float) -> None:
+        """Let time pass, and deliver only the messages between groups that pass a test. Later ones are still held."""
         end = self.sim.now + seconds
         self.hold_groups()
         while self.sim.now < end:
-            self.run(0.05)
+            self.run(_ROUND_SECS)
             self.deliver(filter(passes, self.take_round()))
 
     def wait_for_minutes(self) -> None:
         """Let minutes pass for the leaders, which count them in timers or on their clocks, and remain the leaders."""
         leaders = self.leaders()
         followers = [name for name in members(*self.groups) if name not in leaders]
-        self.clocks(STOPPED, *followers)
+        self.clocks(STOPPED, *followers)  # so that they begin no election
         self.isolate(*leaders)  # a message that is lost costs much less than one that arrives
         # A solution with fast timers has counted as far sooner, and must not reach the limit of a run.
         most = len(self.sent) + MOST["send"] // 2
-        self.until(lambda: len(self.sent) > most, 125)
+        self.until(lambda: len(self.sent) > most, _COUNTED_SECS)
         self.heal()
-        self.skip(600)
+        self.skip(_SKIPPED_SECS)
         self.run(POLL_SECS)
         self.clocks(1, *followers)
