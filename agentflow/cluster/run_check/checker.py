@@ -22,7 +22,7 @@ Three cases take more calls:
   gives 5 with the former and steadily 4 with the latter, the cause is SHARED_ARGUMENT; see `_try_own_arguments`.
 - `f` returns `{"score": 4, "secs": 1.5}`, and only the time varies. That *place* is skipped, and the *rest* is compared
   with the run; see `_judge_rest`.
-- With `batch_size=`, `x` is a *row*, and is repeated in another list than in the run, its *company*. If it steadily gives 5
+- With `batch_size=`, `x` is a *row*, and is repeated in another batch than in the run. If it steadily gives 5
   there and 4 in its batch of the run, the cause is BATCH; see `_try_batch`.
 """
 
@@ -34,16 +34,16 @@ import functools
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from agentflow.cluster.run_check.batches import Batches, Rows
 from agentflow.cluster.run_check.changes import Change, Changes
 from agentflow.cluster.run_check.closeness import Closeness
-from agentflow.cluster.run_check.companies import Companies, Rows
 from agentflow.cluster.run_check.comparison import Absent, Mismatch
 from agentflow.cluster.run_check.findings import Cause, Finding, Names, Wording, step_texts, with_cause
 from agentflow.cluster.run_check.outcomes import Outcomes, Raised, ReturnedCalls, Traces, compare_outcomes
-from agentflow.cluster.run_check.places import Variation
 from agentflow.cluster.run_check.progress import CheckLine
 from agentflow.cluster.run_check.sampling import choose_sample
 from agentflow.cluster.run_check.survey import Function, GroupKey, Source, Survey, Target
+from agentflow.cluster.run_check.variation import Variation
 from agentflow.cluster.run_check.verdict import RunVerdict, Tally, verdict_of
 from agentflow.cluster.runs.run_progress import RunProgress
 from agentflow.errors import AgentflowError
@@ -63,7 +63,7 @@ BATCH_TRIALS: Final = 3
 """With `batch_size=`, how many differing results of a function and source are also repeated in their whole batches."""
 
 MAX_PEERS: Final = 8
-"""How many results of a row's company are read to learn the scale of its rounding."""
+"""How many results of a row's batch in the check are read to learn the scale of its rounding."""
 
 _BLAMING_SOURCE: Final = (Cause.SOURCE, Cause.MAY_HAVE_CHANGED)
 """The causes of a difference for which no other explanation is known."""
@@ -93,8 +93,8 @@ def check_run(run: RunProgress, names: Names, sample: int | None, on_progress: O
     changes = Changes(run, survey)
     change_of = {task: changes.of(task) for task in {each.target.task for each in chosen}}
     with contextlib.closing(Outcomes(run, survey, chosen)) as outcomes:
-        companies = Companies(survey, (each.target.task for each in chosen))
-        judge = _Judge(outcomes, companies, Wording(run, survey, names))
+        batches = Batches(survey, (each.target.task for each in chosen))
+        judge = _Judge(outcomes, batches, Wording(run, survey, names))
         for done, (target, group) in enumerate(chosen):
             judge.before_call = functools.partial(
                 on_progress, done, len(chosen), survey.expected_secs(target)
@@ -125,7 +125,7 @@ class _Difference(NamedTuple):
 class _Judge:
     """Compares the outcomes of calls in the run with those here, and collects the `tally`. The checking thread owns it."""
 
-    def __init__(self, outcomes: Outcomes, companies: Companies, wording: Wording) -> None:
+    def __init__(self, outcomes: Outcomes, batches: Batches, wording: Wording) -> None:
         self.tally = Tally()
         self.before_call: Callable[[], None] = lambda: None
         self._outcomes = outcomes
@@ -135,7 +135,7 @@ class _Judge:
         """The functions that have had their `CONFIRMATIONS`."""
         self._doubted: set[Function] = set()
         """The functions that have had their `MAX_CONFIRMATIONS`."""
-        self._companies = companies
+        self._batches = batches
         self._unread: dict[int, dict[Function | None, list[Any]]] = {}
         """For each row yet to be judged, its outcomes in the calls that were made for other rows, by their `loop`."""
         self._judged: set[int] = set()
@@ -229,10 +229,12 @@ class _Judge:
         return min(mismatch, among_peers, key=lambda each: each.closeness)
 
     def _is_row(self, target: Target) -> bool:
-        return bool(self._companies.of(target.task))
+        return bool(self._batches.in_check(target.task))
 
     def _peers(self, target: Target) -> list[Any]:
-        return [self._outcomes.in_run(Target(task)) for task in self._companies.of(target.task)[:MAX_PEERS]]
+        return [
+            self._outcomes.in_run(Target(task)) for task in self._batches.in_check(target.task)[:MAX_PEERS]
+        ]
 
     def _on_shared_argument(self, target: Target, group: GroupKey, mismatch: Mismatch) -> Finding:
         cause = Cause.UNCLEAR if mismatch.closeness is Closeness.UNCLEAR else Cause.SHARED_ARGUMENT
@@ -306,11 +308,11 @@ class _Judge:
         if group in self._batch_dependent:
             return self._wording.on_batch(finding, target, Cause.BATCH)
         task = target.task
-        company = self._companies.of(task)
-        batch = self._companies.batch_of(task)
+        check_batch = self._batches.in_check(task)
+        batch = self._batches.in_run(task)
         # A row that has failed was usually alone, so its batch costs little.
         has_had_trials = self._batch_trials[group] >= BATCH_TRIALS and not group.has_failed
-        if batch == company or has_had_trials:
+        if batch == check_batch or has_had_trials:
             return finding
         self._batch_trials[group] += 1
         in_batch = self._call_rows(batch)[task]
@@ -322,7 +324,7 @@ class _Judge:
         if not (is_telling and _is_different(variation.compare_rest(in_batch, difference.here))):
             return finding
         # The lists take turns, so that neither chance nor a change over time passes for their effect.
-        for rows, earlier in ((company, variation.result), (batch, in_batch)):
+        for rows, earlier in ((check_batch, variation.result), (batch, in_batch)):
             mismatch = variation.compare_rest(earlier, self._call_rows(rows)[task])
             if mismatch and _is_different(mismatch):
                 return self._wording.finding(target, group, Cause.UNSTEADY, mismatch)
@@ -334,20 +336,20 @@ class _Judge:
 
     def _call(self, target: Target, loop: Function | None = None) -> Any:
         """Return one more outcome of a call: as the next in the `loop` over its function, or else with its own arguments."""
-        if company := self._companies.of(target.task):
-            return self._next_in_company(target.task, company, loop)
+        if batch := self._batches.in_check(target.task):
+            return self._next_in_batch(target.task, batch, loop)
         self.before_call()
         outcome = self._outcomes.here(target, loop)
         self.tally.calls += 1
         return outcome
 
-    def _next_in_company(self, task: int, company: Rows, loop: Function | None) -> Any:
-        """Return one more outcome of a row. Each call of a company serves all its rows."""
+    def _next_in_batch(self, task: int, batch: Rows, loop: Function | None) -> Any:
+        """Return one more outcome of a row. Each call of a batch serves all its rows."""
         if unread := self._unread.get(task, {}).get(loop):
             return unread.pop(0)
-        outcomes = self._call_rows(company, loop)
+        outcomes = self._call_rows(batch, loop)
         for other, outcome in outcomes.items():
-            if other != task and other not in self._judged and self._companies.of(other) == company:
+            if other != task and other not in self._judged and self._batches.in_check(other) == batch:
                 self._unread.setdefault(other, {}).setdefault(loop, []).append(outcome)
         return outcomes[task]
 

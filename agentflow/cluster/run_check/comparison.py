@@ -72,17 +72,17 @@ class Step(NamedTuple):
 
 
 class Mismatch(NamedTuple):
-    """A `place` at which two values are not known to be the same, and what they have there. `why` says what is unclear."""
+    """A `path` at which two values are not known to be the same, and what they have there. `why` says what is unclear."""
 
     closeness: Closeness
     first: Any
     second: Any
     why: str = ""
-    place: tuple[Step, ...] = ()
+    path: tuple[Step, ...] = ()
 
     def within(self, template: str, *keys: Any) -> Mismatch:
         """Return it as seen from one step further out."""
-        return self._replace(place=(Step(template, keys), *self.place))
+        return self._replace(path=(Step(template, keys), *self.path))
 
 
 _Part: TypeAlias = tuple[Any, Any, str, *tuple[Any, ...]]
@@ -98,7 +98,7 @@ def compare(first: Any, second: Any, scale_max: float = SCALE_MAX) -> Mismatch |
     --------
     >>> compare({"a": [0.1 + 0.2, float("nan")]}, {"a": [0.3, float("nan")]})
     >>> found = compare({"a": [1, 2]}, {"a": [1, 3]})
-    >>> [step.keys for step in found.place], found.first, found.second
+    >>> [step.keys for step in found.path], found.first, found.second
     ([('a',), (1,)], 2, 3)
     """
     return _Comparison(scale_max).of(first, second)
@@ -317,8 +317,8 @@ class _Comparison:
             found = self._of_containers(first.tolist(), second.tolist())
             if found is None:
                 return None
-            position, *rest = found.place
-            return found._replace(place=(step_to(position.keys[0]), *rest))
+            position, *rest = found.path
+            return found._replace(path=(step_to(position.keys[0]), *rest))
         if first.dtype.kind in "fc":
             grades = closeness_of_arrays(first, second, self._scale_max)
         else:
@@ -328,7 +328,7 @@ class _Comparison:
             return None
         at = int(grades.argmax())
         found = _graded(Closeness(int(grades[at])), first[at], second[at])
-        return found and found._replace(place=(step_to(at),))
+        return found and found._replace(path=(step_to(at),))
 
     def _of_pandas(self, first: Any, second: Any) -> Mismatch | None:
         if first.shape != second.shape:

@@ -168,7 +168,7 @@ class Wording:
     ) -> Finding:
         """Word a mismatch between the run and a call here, or for `Cause.UNSTEADY` between two calls here."""
         first, second, excerpt = _texts(mismatch)
-        steps = step_texts(mismatch.place)
+        steps = step_texts(mismatch.path)
         place = shorten("".join(steps) + excerpt, PLACE_CHARS, keep_end=True)
         where = f" at result{place}" if place else ""
         call = self._call_text(target)
@@ -270,9 +270,9 @@ def with_cause(finding: Finding, cause: Cause) -> Finding:
     return finding._replace(cause=cause, advice=_ADVICE[cause])
 
 
-def step_texts(place: tuple[Step, ...]) -> tuple[str, ...]:
-    """Format each step of a place."""
-    return tuple(map(_step_text, place))
+def step_texts(path: tuple[Step, ...]) -> tuple[str, ...]:
+    """Format each step of a path."""
+    return tuple(map(_step_text, path))
 
 
 def _step_text(step: Step) -> str:
@@ -282,7 +282,7 @@ def _step_text(step: Step) -> str:
 def _texts(mismatch: Mismatch) -> tuple[str, str, str]:
     """Format the two values. For long texts, show the part where they begin to differ, and return its slice too."""
     first, second = mismatch.first, mismatch.second
-    if any(is_secret(key) for step in mismatch.place for key in step.keys):
+    if any(is_secret(key) for step in mismatch.path for key in step.keys):
         return _hidden(first), _hidden(second), ""
     are_texts = type(first) is type(second) and type(first) in (str, bytes)
     if are_texts and max(len(first), len(second)) > EXCERPT_CHARS:

@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 import msgspec
 
 from agentflow.cluster.freeing.freed import call_here
+from agentflow.cluster.run_check.batches import Rows
 from agentflow.cluster.run_check.closeness import Closeness
-from agentflow.cluster.run_check.companies import Rows
 from agentflow.cluster.run_check.comparison import Mismatch, compare, without_addresses
 from agentflow.cluster.run_check.shared_arguments import BoundCall, SharedArguments
 from agentflow.cluster.run_check.survey import Function, GroupKey, Survey, Target
@@ -120,7 +120,7 @@ class Outcomes:
         """Do `here` for rows of a map with `batch_size=`, in one call. Return a private outcome for each."""
         attempt = self._attempt_for(carrier_of([self._survey.order_of(task) for task in rows]))
         items = attempt.call.args[0]
-        if len(set(rows)) < len(rows):  # a row accompanies itself, and the function may change each item
+        if len(set(rows)) < len(rows):  # a row is paired with itself, and the function may change each item
             items[-1] = CopyContext().copy_all(items[-1])
         values = self._outcome(attempt, Target(rows[0]), loop)
         # They are compared after later calls, which may return the same objects.

@@ -66,7 +66,7 @@ def place(first, second):
     found = compare(first, second)
     steps = (
         step.template.format(*(step.keys if step.is_attribute else map(repr, step.keys)))
-        for step in found.place
+        for step in found.path
     )
     return "".join(steps), found.first, found.second
 

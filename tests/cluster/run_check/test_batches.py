@@ -1,4 +1,4 @@
-"""`Run.check` repeats the rows of a map with `batch_size=` in other company, and blames the batch only if that shows it."""
+"""`Run.check` repeats the rows of a map with `batch_size=` in other batches, and blames the batch only if that shows it."""
 
 import calendar
 import os
@@ -75,7 +75,7 @@ def test_an_answer_that_depends_on_the_batch_is_found_in_few_calls(sim, fn, item
 
 @pytest.mark.parametrize("sample", [1, 20, None])
 @pytest.mark.parametrize(("count", "size"), [(2, 2), (2, 8), (3, 8), (4, 2), (5, 8), (12, 3)])
-def test_small_maps_and_samples_have_other_company_too(sim, count, size, sample):
+def test_small_maps_and_samples_are_repeated_in_other_batches_too(sim, count, size, sample):
     def at_most(numbers):
         assert len(numbers) <= size
         return numbers
@@ -85,7 +85,7 @@ def test_small_maps_and_samples_have_other_company_too(sim, count, size, sample)
     assert sim.map(at_most, numbers, batch_size=size).check(sample)
 
 
-def test_a_row_that_accompanies_itself_is_two_objects(sim):
+def test_a_row_that_is_paired_with_itself_is_two_objects(sim):
     def extend(lists):
         for each in lists:
             each.append(0)
@@ -173,7 +173,7 @@ def without_13(numbers):
     return numbers
 
 
-def test_a_bad_row_agrees_and_spoils_the_company_of_no_other(sim):
+def test_a_bad_row_agrees_and_spoils_the_batch_of_no_other(sim):
     assert sim.map(without_13, range(32), batch_size=16).check(None)
 
 
@@ -198,7 +198,7 @@ def test_a_random_function_is_not_said_to_depend_on_its_batch(sim, draw):
 def test_an_answer_that_changes_during_the_check_is_not_said_to_depend_on_its_batch(sim, tmp_path):
     def versions(numbers, descriptor):
         calls = os.lseek(descriptor, 1, os.SEEK_CUR)
-        # After the run's call, four are in the row's company, and the next is in its batch.
+        # After the run's call, four are in the check's batch, and the next is in the run's.
         return [2 <= calls <= 5] * len(numbers)
 
     with (tmp_path / "counter").open("wb") as counter:
@@ -246,7 +246,7 @@ def test_a_map_over_the_result_of_a_task_shows_the_dependence(sim):
     assert blames_batch(sim.submit(flow).check())
 
 
-def test_apply_and_coroutines_with_limits_are_repeated_in_company(cluster):
+def test_apply_and_coroutines_with_limits_are_repeated_in_other_batches(cluster):
     async def ask(numbers):
         return centred(numbers)
 
