@@ -25,7 +25,7 @@ from agentflow.cluster.runs.like_futures import went_to_function
 from agentflow.cluster.runs.run import Cancelled, Run, draw, progress_of
 from agentflow.cluster.runs.run_manager import RunManager
 from agentflow.cluster.submitting.jobs import Job, job_of_apply, job_of_map, job_of_starmap, job_of_submit
-from agentflow.cluster.submitting.submit import yield_to_function
+from agentflow.cluster.submitting.submit import take_own_options
 from agentflow.cluster.suggestions import OF_CLUSTER
 from agentflow.core.control.commands import KeySet
 from agentflow.core.control.plane import Plane
@@ -102,9 +102,12 @@ class ClusterAPI(Watchable, SuggestsNames):
 
     # --- Runs -----------------------------------------------------------------------------------------------
 
-    def _start_job(self, make: Callable[..., Job], work: Any, inputs: Any, words: dict[str, Any]) -> Run:
+    def _start_job(self, make: Callable[..., Job], work: Any, inputs: Any, keywords: dict[str, Any]) -> Run:
+        """Build a job with `make`, and submit it. `make` removes the options that it uses from `keywords`."""
         self._backend.check_open()
-        job = make(work, inputs, words)
+        job = make(work, inputs, keywords)
+        # Processes that start here load while the calls are copied, compiled and committed. But if the results
+        # exist already, no call will need them.
         may_have_results = self._runs.cache is not None or job.reuse is not None
         if not may_have_results:
             self._backend.start_processes(job.flow)
@@ -114,28 +117,31 @@ class ClusterAPI(Watchable, SuggestsNames):
                 job.flow, job.idempotency_key, job.commit_timeout, keep=job.keep, reuse=job.reuse
             )
             caller = progress_of(run).caller
-            if (order := order_here(self._backend.calls)) is not None:
+            if (order := order_here(self._backend.calls)) is not None:  # a task of this cluster is submitting
                 caller.parent = order.run
-            caller.is_owner, caller.can_look_up = True, job.idempotency_key is not None
-            caller.expects_no_error = went_to_function(words)
+            caller.is_owner = True
+            caller.can_look_up = job.idempotency_key is not None
+            caller.expects_no_error = went_to_function(keywords)
             return run
 
         if not self._backend.must_await:
             return submit()
+        # An agent's coroutine runs on the same loop as the masters, so it must not block until they reply.
         from agentflow.cluster.submitting.pending_run import PendingRun
 
         return cast("Run", PendingRun(submit))
 
-    # These get only the keywords that were passed: an omitted option must not clash with a parameter of the function.
+    # `implemented_by` makes these the bodies of `submit`, `map` and `apply`, which only declare the signatures. They get
+    # just the keywords that were passed, because an omitted option must not clash with a parameter of the function.
 
-    def _submit(self, work: Any, *args: Any, **words: Any) -> Run:
-        return self._start_job(job_of_submit, work, args, words)
+    def _submit(self, work: Any, *args: Any, **keywords: Any) -> Run:
+        return self._start_job(job_of_submit, work, args, keywords)
 
-    def _map(self, fn: Any, *iterables: Any, **words: Any) -> Run:
-        return self._start_job(job_of_map, fn, iterables, words)
+    def _map(self, fn: Any, *iterables: Any, **keywords: Any) -> Run:
+        return self._start_job(job_of_map, fn, iterables, keywords)
 
-    def _apply(self, fn: Any, rows: Any, **words: Any) -> Run:
-        return self._start_job(job_of_apply, fn, rows, words)
+    def _apply(self, fn: Any, rows: Any, **keywords: Any) -> Run:
+        return self._start_job(job_of_apply, fn, rows, keywords)
 
     @implemented_by(_submit)
     def submit(
@@ -416,7 +422,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         from agentflow.cluster.streams.stream import start_stream
 
         self._backend.check_open()
-        own = yield_to_function(fn, options, buffersize=buffersize, ordered=ordered, progress=progress)
+        own = take_own_options(fn, options, buffersize=buffersize, ordered=ordered, progress=progress)
         return start_stream(self._runs, fn, iterables, options, **own)
 
     def as_joblib(self, *, n_jobs: int | None = -1, **options: Any) -> AbstractContextManager[Any]:

@@ -32,7 +32,7 @@ from agentflow.errors.suspect_results import warn_of_results
 from agentflow.errors.tracebacks import level_of_caller
 from agentflow.errors.user_code import is_library_module
 from agentflow.execution.reach.wrappers import Wrapper
-from agentflow.execution.submission.batches import EveryItem, map_in_batches
+from agentflow.execution.submission.batches import EveryItem, map_in_chunks
 from agentflow.ids import TaskId
 from agentflow.introspection.late_annotations import signature_of
 from agentflow.introspection.lookup import is_a
@@ -155,7 +155,7 @@ def apply_flow(fn: Callable[..., Any], rows: Any, chunksize: int | None, options
     elif chunksize in (None, 1):
         tasks = flow.map(call, items, **options)
     else:
-        tasks = map_in_batches(flow, call, items, chunksize, options, EveryItem)
+        tasks = map_in_chunks(flow, call, items, chunksize, options, EveryItem)
     _keep_rows(flow, tasks.id, frame, layout)
     return flow
 
@@ -322,7 +322,7 @@ def _flow_of_columns(
         tasks = _map_jointly(flow, call, list(zip(*columns, strict=True)), batch_size, options)
     elif chunksize is not None:
         items = list(zip(*columns, strict=True)) if columns else [()] * len(frame)
-        tasks = map_in_batches(flow, call, items, chunksize, options, EveryItem)
+        tasks = map_in_chunks(flow, call, items, chunksize, options, EveryItem)
     else:
         count = len(items_of([()] * len(frame)))  # which refuses too many
         # The tasks call `fn` itself, so that views, errors and the cache see the names of its arguments.

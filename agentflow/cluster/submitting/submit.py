@@ -15,7 +15,7 @@ from agentflow.core.scheduling.workflow import keep_index
 from agentflow.errors import InvalidConfig
 from agentflow.errors.suspect_results import warn_of_results
 from agentflow.execution.reach.wrappers import Wrapper
-from agentflow.execution.submission.batches import map_in_batches
+from agentflow.execution.submission.batches import map_in_chunks
 from agentflow.introspection.late_annotations import signature_of
 
 
@@ -44,17 +44,17 @@ def check_unambiguous(fn: Callable[..., Any], options: Mapping[str, Any]) -> Non
             )
 
 
-def yield_to_function(
-    fn: Callable[..., Any], options: dict[str, Any], filled: Container[str] = (), **own: Any
+def take_own_options(
+    fn: Callable[..., Any], keywords: dict[str, Any], filled: Container[str] = (), **own: Any
 ) -> dict[str, Any]:
-    """Return a method's own options, after moving those that are parameters of the function to `options`.
+    """Return a method's `own` options. One that is also a parameter of `fn` moves to `keywords`, and is None here.
 
-    The parameters in `filled` already have a value.
+    The parameters in `filled` have a value already, so the method keeps the options of those names.
     """
     for option, value in own.items():
         # Reading a signature is slow, so that is tested last.
         if value is not None and option not in filled and option in keywords_of(fn):
-            options[option] = value
+            keywords[option] = value
             own[option] = None
     return own
 
@@ -71,14 +71,18 @@ def check_iterables(iterables: Sequence[Any]) -> None:
 
 def warn_of_zipped_constant(fn: Callable[..., Any], iterables: Sequence[Any]) -> None:
     """Warn if one of several iterables looks like a value that every call should get whole."""
-    if len(iterables) < 2 or (isinstance(iterables[0], MappingView) and _are_equally_long(iterables)):
+    if len(iterables) < 2:
         return
+    if isinstance(iterables[0], MappingView) and _are_equally_long(iterables):
+        return  # as in map(fn, prices.values(), prices)
     for at, iterable in enumerate(iterables):
+        # Iterating over a dict or a DataFrame yields its keys.
         if isinstance(iterable, Mapping) or (hasattr(iterable, "columns") and hasattr(iterable, "keys")):
             if at == 0 and _are_equally_long(iterables):
                 continue  # as in map(fn, prices, prices.values())
             fact, wanted = "one of its keys", "pass its keys()"
         elif 0 < 2 * (length_of(iterable) or 0) < (length_of(iterables[0]) or 0):
+            # The map would drop more than half of the first iterable. An unknown length counts as 0, and never warns.
             fact, wanted = f"one of its {len(iterable):,} items", "make the iterables equally long"
         else:
             continue
@@ -91,6 +95,7 @@ def warn_of_zipped_constant(fn: Callable[..., Any], iterables: Sequence[Any]) ->
 
 
 def _are_equally_long(iterables: Sequence[Any]) -> bool:
+    """Return whether the iterables that have a length all have the same."""
     return len(set(map(length_of, iterables)) - {None}) == 1
 
 
@@ -99,9 +104,11 @@ def positional_names(fn: Callable[..., Any], count: int) -> list[str]:
     kinds = (inspect.Parameter.POSITIONAL_ONLY, inspect.Parameter.POSITIONAL_OR_KEYWORD)
     try:
         names = [name for name, parameter in signature_of(fn).parameters.items() if parameter.kind in kinds]
-    except (TypeError, ValueError):
+    except (TypeError, ValueError):  # some built-in functions have no signature
         names = []
-    return [*names[:count], *("item" if count == 1 else f"item_{at}" for at in range(len(names), count))]
+    if count == 1 and not names:
+        return ["item"]
+    return names[:count] + [f"item_{at}" for at in range(len(names), count)]
 
 
 def map_flow(
@@ -112,23 +119,26 @@ def map_flow(
         raise InvalidConfig("map needs items to call the function with: map(fn, items)", field="iterables")
     flow = Workflow(f"map {name_of(fn)}")
     if len(iterables) > 1 or chunksize is not None:
+        # `Workflow.map` accepts a run in place of its items, but zipping and chunking need the items themselves.
         iterables = [_results_as_items(arg) if isinstance(arg, HasOutput) else arg for arg in iterables]
     if len(iterables) == 1:
-        items, call = iterables[0], fn
+        items = iterables[0]
+        call = fn
     else:
         check_iterables(iterables)
         warn_of_zipped_constant(fn, iterables)
-        items, call = zip(*iterables, strict=False), Spread(fn)
+        items = zip(*iterables, strict=False)  # stops at the shortest, like the built-in `map`
+        call = Spread(fn)
     if chunksize is None:
         tasks = flow.map(call, items, **options)
     else:
-        tasks = map_in_batches(flow, call, items, chunksize, options)
+        tasks = map_in_chunks(flow, call, items, chunksize, options)
     keep_index(flow, tasks.id, iterables)
     return flow
 
 
 def _results_as_items(run: Any) -> Iterable[Any]:
-    """Return references to the results of a map. The items of any other run are known only from its result."""
+    """Return references to the results of a map, without waiting. For any other run, wait for its result."""
     outputs = run.output()
     items: Iterable[Any] = outputs if isinstance(outputs, list) else run.result()
     return items
