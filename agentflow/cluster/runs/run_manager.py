@@ -1,4 +1,11 @@
-"""Submits runs, follows their progress, and cancels, retries and releases them."""
+"""Submits runs, follows their progress, and cancels, retries and releases them.
+
+A submission has two halves. The functions and arguments go into the object store, as a `CallTable` under the key
+`("payload", idempotency_key)`. Only the graph goes to the masters, as a `SubmitRun`. `RunManager._submit` has the steps.
+
+A run's state is in two places as well. The masters have it in their tables, which `backend.plane()` returns, and this
+process builds a `RunProgress` from the leader's updates. Either may be behind the other.
+"""
 
 from __future__ import annotations
 
@@ -99,8 +106,6 @@ if TYPE_CHECKING:
     from agentflow.cluster.submitting.caching import Caching, Existing
     from agentflow.cluster.submitting.reuse import EarlierRun
     from agentflow.execution.cache.plan import Plan
-
-if TYPE_CHECKING:
     from agentflow.observe.tables.rows import Source
 
 REGISTER_SECS: Final = 5.0
@@ -151,7 +156,7 @@ class RunManager:
         self._shortage = SlotShortage(backend)
         self._spare = SpareResults()
         self._failing: weakref.WeakKeyDictionary[Repeats, FailingJob] = weakref.WeakKeyDictionary()
-        """For each job of several runs. Its `Repeats` identifies it."""
+        """The first failures of each job that has several runs, such as an `imap`. Its `Repeats` identifies the job."""
         self._draws = Draws(backend)
         self._shared_globals = SharedGlobals(
             backend.sends_functions, functools.partial(count_slots, backend, with_drained=True)
@@ -200,10 +205,18 @@ class RunManager:
     ) -> Run:
         """Submit a workflow and return its run once a majority of the masters has stored it.
 
-        `settings` are the library settings for its tasks; by default those of this thread. `tick` marks the run of a
-        schedule. `repeats` counts the calls of the job that the workflow is a part of, for the cache's keys. Such a
-        part never reaches the user as a run, so like one that is not `is_reusable` it is not observed for `reuse=`.
-        `ClusterAPI.submit` documents the other parameters.
+        Parameters
+        ----------
+        flow, key, timeout, keep, reuse
+            As for `ClusterAPI.submit`, where `key` is `idempotency_key` and `timeout` is `commit_timeout`.
+        settings : CallerSettings, optional
+            The library settings for its tasks; by default those of this thread.
+        tick : Tick, optional
+            Marks the run of a schedule.
+        repeats : Repeats, optional
+            Given if the workflow is one part of a job, such as an `imap`. It numbers the job's equal calls for the cache.
+        is_reusable : bool
+            Whether the user gets the run, and so may pass it as `reuse=`. A part of a job never is.
         """
         note_submission()
         if reuse is not None:
@@ -211,8 +224,13 @@ class RunManager:
             self.start_caching()
         spans = spans_here() if self.is_traced else None
         settings = self.settings_for_tasks(settings)
-        caching = self._caching
-        plan = None if caching is None else caching.plan(flow, settings, repeats, has_reuse=reuse is not None)
+        caching = self._caching  # read once, since another thread may start caching
+        plan = None
+        if caching is not None:
+            plan = caching.plan(flow, settings, repeats, has_reuse=reuse is not None)
+        failing = None
+        if repeats is not None:  # the parts of a job count their failures together, and warn once
+            failing = self._failing.setdefault(repeats, FailingJob(has_parts=True))
         request = _Request(
             flow=flow,
             timeout=timeout,
@@ -224,9 +242,7 @@ class RunManager:
             plan=plan,
             repeats=repeats,
             is_reusable=is_reusable and repeats is None,
-            failing=None
-            if repeats is None
-            else self._failing.setdefault(repeats, FailingJob(has_parts=True)),
+            failing=failing,
         )
         submit = functools.partial(self._submit, request, key)
         run: Run = submit() if spans is None else spans.submit(flow.name, submit, progress_of)
@@ -237,7 +253,9 @@ class RunManager:
     def settings_for_tasks(self, captured: CallerSettings | None = None) -> CallerSettings:
         """Return the caller's settings, by default this thread's, with the cluster's initializer."""
         settings = CallerSettings.capture() if captured is None else captured
-        return settings._replace(initializer=self.initializer) if self.initializer else settings
+        if self.initializer:
+            return settings._replace(initializer=self.initializer)
+        return settings
 
     def submit_map(
         self,
@@ -254,8 +272,8 @@ class RunManager:
         return self.submit(flow, key, repeats=repeats)
 
     def start_caching(self) -> None:
-        """Have all further runs observed, and use the `cache` if there is one. The first call imports what that needs."""
-        from agentflow.cluster.submitting.caching import Caching
+        """Record which files the tasks of all further runs use, and use the `cache` if there is one."""
+        from agentflow.cluster.submitting.caching import Caching  # most programs never load it
 
         with self._starting_caching:
             self._caching = caching = self._caching or Caching(self.cluster, self.cache)
@@ -283,10 +301,11 @@ class RunManager:
         refuse_lost_writes(table.calls)
         command = self._choose_placements(command, table, code.search)
         if table.placements or self.backend.sends_functions():
+            # Other processes have their own memoized values, and must learn which ones the program has cleared.
             table.settings = table.settings._replace(cleared=cleared_here())
         self._draws.keep_apart(flow, command, table, found.sources, code.search)
         self._warn_of_mistakes(command, table, code.search)
-        watch = self._watch(request, code, command, table)
+        watch = self._watch_globals(request, code, command, table)
 
         run = Run("", flow, command.ids, key, self, tuple(table.ends))  # the masters choose its id
         progress = progress_of(run)
@@ -304,7 +323,8 @@ class RunManager:
         except Refused as error:
             if not hasattr(error, "freed"):
                 raise
-            # An input was freed meanwhile. Once this process knows that, the next submission restores it.
+            # Another run has freed a result that this one takes. Once this process has the update that says so,
+            # `_find_results` restores the value, so submit again.
             source, at = found.sources[error.freed]
             wait_for(source, functools.partial(_is_freed_or_final, source, at), request.timeout, "its update")
             return self._submit(request, key, traceparent)
@@ -320,7 +340,7 @@ class RunManager:
     # --- Submitting: finding results ------------------------------------------------------------------------
 
     def _read_code(self, request: _Request) -> _Code:
-        """Read a workflow's code. Every run needs this, because any run may later be retried or passed as `reuse=`."""
+        """Hash a workflow's code. Every run needs this, because any run may later be retried or passed as `reuse=`."""
         fingerprinter = Fingerprinter(is_thorough=request.reuse is not None)
         with contextlib.nullcontext() if request.caching is None else request.caching.hooks():
             marks = marks_of(request.flow, fingerprinter)
@@ -331,24 +351,28 @@ class RunManager:
     def _find_results(self, request: _Request, code: _Code) -> _FoundResults:
         """Find the results that exist already: in the reused run, in the cache, and in the runs whose outputs it takes."""
         existing = None
+        taken: dict[TaskId, AttemptId] = {}
         if request.caching is not None:
+            earlier = None if request.reuse is None else self._earlier_run(request.reuse, request.timeout)
             existing = request.caching.find(
                 request.flow,
                 request.settings,
                 request.keep,
                 plan=request.plan,
-                earlier=None if request.reuse is None else self._earlier_run(request.reuse, request.timeout),
+                earlier=earlier,
                 marks=code.marks,
                 fingerprinter=code.fingerprinter,
                 is_reusable=request.is_reusable,
             )
-        taken = {} if existing is None else dict(existing.taken)
+        if existing is not None:
+            taken.update(existing.taken)
 
         sources = self._sources_of(request.flow)
         for source, _ in sources.values():
             source.caller.has_passed_on = True
         # An unfinished run may free a result before the masters get this submission.
         at_risk = [name for name, (source, at) in sources.items() if not _is_freed_or_final(source, at)]
+        # A freed result is restored from the masters' tables, which therefore must have the whole of its run.
         for source_id in {source.id for source, at in sources.values() if at in source.released}:
             self.wait_for_tables(source_id)
         if sources:
@@ -358,12 +382,12 @@ class RunManager:
         return _FoundResults(taken=taken, existing=existing, sources=sources, at_risk=at_risk)
 
     def _sources_of(self, flow: Workflow) -> dict[TaskId, tuple[RunProgress, int]]:
-        """Return the run and the task for each of a workflow's placeholders."""
+        """Return the other run and the task's position in it, for each result that a workflow takes from one."""
         sources = {}
         for name, output in flow.sources.items():
             run = self.registry.progress(output.run)
             if run is None or self.backend.closed or output.task not in run.position:
-                return {}  # the submission is refused
+                return {}  # the submission will be refused
             sources[name] = run, run.position[output.task]
         return sources
 
@@ -409,10 +433,11 @@ class RunManager:
             mark_futures(table)
         if found.existing is not None:
             command = found.existing.add_to(command, table)
-        if found.at_risk:
+        if found.at_risk:  # the masters refuse the run if they have freed one of these; see `_submit`
             presumed_stored = tuple(table.position[name] for name in found.at_risk if name not in found.taken)
             command = msgspec.structs.replace(command, presumed_stored=presumed_stored)
         if request.repeats is not None and any(options.joint for options in command.options):
+            # The runs of one `imap` with `batch_size=` share a limit on splitting failed batches; see `SubmitRun.job`.
             request.repeats.job_key = request.repeats.job_key or key
             command = msgspec.structs.replace(command, job=request.repeats.job_key)
         table.about = (request.flow, code.marks)
@@ -421,7 +446,7 @@ class RunManager:
 
     def _finalize(self, command: SubmitRun, tick: Tick | None) -> SubmitRun:
         """Add the nesting level and the tick to a command, and check that the cluster can accept it."""
-        if level := level_here():
+        if level := level_here():  # a task is submitting
             if level > MAX_NESTING:
                 raise Refused(
                     f"{command.name!r} would be nested {level} levels deep in runs that tasks submitted, and "
@@ -449,17 +474,19 @@ class RunManager:
         if any(options.cap for options in command.options):
             self._shortage.check(command)
         if self.backend.sends_functions():
-            is_at_home = not (
-                self.backend.deployment.holds_nodes or self.backend.distant_place(TaskOptions())
-            )
+            # At a home, the nodes are neither in this process nor on another machine.
+            has_own_nodes = self.backend.deployment.holds_nodes
+            is_at_home = not has_own_nodes and not self.backend.distant_place(TaskOptions())
             _note_changed_variables(command, table, search, is_at_home=is_at_home)
 
-    def _watch(
+    def _watch_globals(
         self, request: _Request, code: _Code, command: SubmitRun, table: CallTable
     ) -> GlobalsWatch | None:
-        """Return the watch for the mistakes that show only while the calls run."""
+        """Return what watches, while the calls run, the global variables that they share with the program."""
         if self.backend.moves_time:  # a simulation makes one call at a time, in a repeatable order
             return None
+        # A run fails if the program submits its function again with another value of a global. Streams, executors and
+        # schedules submit again by themselves, so they only get a warning.
         may_fail = request.is_reusable and request.tick is None
         return self._shared_globals.watch(command, table, code.search, code.reached, may_fail=may_fail)
 
@@ -483,17 +510,18 @@ class RunManager:
         objects = self.backend.calls.objects
         submission = _Submission(self, run, request.reuse, is_first=is_new_key or not self._has_calls(key))
         try:
+            # Calls that are stored under the key already stay, because the key's run may be using them.
             if submission.is_first or self._are_calls_stale(key):
                 self.backend.prepare_calls(table)
                 objects.put(("payload", key), StoredValue(table))  # its arguments are copies already
-                if table.hints:
+                if table.hints:  # the run's use of files is recorded; see `cache.run_facts.was_observed`
                     objects.put(("facts", key), True)
             if existing is not None:
                 submission.cached_bytes = existing.store_hits(objects)
         except StorageFailed as error:
             error.add_note(f"{request.flow.name!r} was not submitted")
             raise
-        except KeyboardInterrupt:
+        except KeyboardInterrupt:  # nothing was sent, so no run will use what is stored
             submission.delete_stored()
             raise
         try:
@@ -501,6 +529,7 @@ class RunManager:
                 CLIENT, command, request.timeout, on_reply=submission.on_reply, tasks=len(command.ids)
             )
         except Unknown as error:
+            # The run may have started. With the key, the caller can submit again without starting a second one.
             error.key = key  # type: ignore[attr-defined]
             raise
         if submission.earlier is None:
@@ -510,56 +539,60 @@ class RunManager:
 
     def _are_calls_stale(self, key: str) -> bool:
         """Return whether the calls stored under an idempotency key were left by a crash and must be replaced."""
-        return False
+        return False  # only a store that outlives the program can have any; see `shared_runs`
 
     def _check_same_work(self, known: Run, table: CallTable) -> None:
         """Raise if an idempotency key is reused for other calls. The masters can compare only the task ids."""
-        if not self._has_calls(known.key):
+        if not self._has_calls(known.key):  # they were freed, so there is nothing to compare with
             return
         before: CallTable = self.backend.calls.objects.get(("payload", known.key))
         for task, at in table.position.items():
             old, new = before.calls[before.position[task]], table.calls[at]
-            if old is not None and new is not None and old is not new and (what := differing_part(old, new)):
+            if old is None or new is None or old is new:  # a task without a function has no call
+                continue
+            if what := differing_part(old, new):
+                difference = "another function" if what == "function" else "other arguments"
                 raise InvalidConfig(
                     f"the idempotency key {known.key!r} belongs to {known.id} ({known.flow.name!r}), where {task!r} has "
-                    f"{'another function' if what == 'function' else 'other arguments'}; give other work another key",
+                    f"{difference}; give other work another key",
                     field="idempotency_key",
                 )
 
     # --- Following runs, on the loop ------------------------------------------------------------------------
 
-    def register(self, run: Run, *, is_followed: bool = False) -> None:
-        """Add a run to the registry, and request its updates unless the client follows it already."""
+    def register(self, run: Run, *, is_subscribed: bool = False) -> None:
+        """Add a run to the registry, and subscribe to its updates unless the client has done so."""
         self.registry[run.id] = run
         progress = progress_of(run)
         if not progress.done:
-            progress.handle = run
-            if not is_followed:
-                self._follow(progress)
+            progress.handle = run  # keeps it alive until it ends, even if the program drops it
+            if not is_subscribed:
+                self._subscribe(progress)
 
-    def _follow(self, progress: RunProgress) -> None:
-        """Request the updates that a run lacks."""
+    def _subscribe(self, progress: RunProgress) -> None:
+        """Request a run's updates, from the first that this process lacks until the run ends."""
         watch = Watch(progress.id, len(progress.ids), progress.version)
         self.backend.ask(CLIENT, watch, functools.partial(self.on_update, progress))
 
     def on_update(self, progress: RunProgress, update: Any, final: bool) -> None:
         """Pass an update from the client to its run."""
-        if progress.is_outdated_end(update):  # the reply to a retry overtook it
-            self._follow(progress)
+        if progress.is_outdated_end(update):
+            # The reply to a retry has overtaken this update. The run goes on, but an end closes the subscription.
+            self._subscribe(progress)
             return
-        # Only once, because workers may find thousands of lost values one by one.
-        if not progress.has_reported_loss and (repeated := progress.replaced_unasked(update)):
+        # Warn only once, because workers may find thousands of lost values one by one.
+        if not progress.has_reported_loss and (rerun := progress.replaced_unasked(update)):
             progress.has_reported_loss = True
-            progress.context.copy().run(_report_repeats, progress, repeated)
+            progress.context.copy().run(_warn_of_reruns, progress, rerun)
         progress.update(update, final)
         self._spare.note_update(progress, update)
 
     def _resume(self, run_id: RunId, version: int, pending: Iterable[range] = ()) -> None:
-        """Follow a run again that a retry has brought to `version`."""
+        """Mark a run as unfinished after a retry has brought it to `version`, and subscribe again if necessary."""
         run = self.registry.get(run_id)
         if run is not None and progress_of(run).resume(version, pending):
             progress_of(run).handle = run
-            self._follow(progress_of(run))
+            self._subscribe(progress_of(run))
 
     # --- Finding runs ---------------------------------------------------------------------------------------
 
@@ -573,7 +606,9 @@ class RunManager:
         run = registry.get(run_id)
         if run is None:
             known = self._known_ids()
-            names = ", ".join(known if len(known) <= 20 else [*known[:10], "...", *known[-10:]])
+            if len(known) > 20:
+                known = [*known[:10], "...", *known[-10:]]
+            names = ", ".join(known)
             message = f"there is no run {run_id!r}; this cluster has {names or 'none'}"
             if self.retention is not None and self.retention.has_dropped_tables:
                 message += (
@@ -611,6 +646,7 @@ class RunManager:
             state = backend.plane().runs.get(run_id)
             return state is None or len(state.changes) < version
 
+        # One visit to the loop does both, so that the tables cannot change between the read and the check.
         found, is_stale = backend.read(lambda: (read(), run is not None and is_behind()))
         if not is_stale:
             return found
@@ -632,6 +668,7 @@ class RunManager:
         except AgentflowError:
             return list(filter(None, map(run.flow.calls.get, tasks)))
         if type(table.calls) is CallColumns and tasks == run.submitted:
+            # A whole map is returned as it is stored, which saves creating a `Call` for every item.
             return table.calls
         return list(filter(None, [table.call_of(task) for task in tasks if task in table.position]))
 
@@ -652,16 +689,16 @@ class RunManager:
             if not isinstance(reply, BaseException) and (progress := self.registry.progress(run)) is not None:
                 progress.caller.has_cancelled = True
 
-        count = int(self._send_about(run, CancelRun(run), on_reply))
+        count = int(self._send_for_run(run, CancelRun(run), on_reply))
         return Cancelled(count, self.backend.still_running(run))
 
     def reprioritize(self, run: RunId, priority: TaskPriority, tasks: tuple[TaskId, ...] | None) -> int:
         """Change the priority of some tasks, or with None of the whole run; return the number that changed."""
         command = Reprioritize(run, int(priority), tasks)
         check_readable(command)
-        return int(self._send_about(run, command))
+        return int(self._send_for_run(run, command))
 
-    def _send_about(self, run: RunId, command: ClientCommand, on_reply: Callback | None = None) -> Any:
+    def _send_for_run(self, run: RunId, command: ClientCommand, on_reply: Callback | None = None) -> Any:
         """Send a command that changes a run, with a timeout that allows for the run's size."""
         progress = self.registry.progress(run)
         tasks = 0 if progress is None else len(progress.ids)
@@ -688,8 +725,9 @@ class RunManager:
         # A user who recomputes stale results expects their dependents to run too.
         is_recomputing = bool(tasks) and set(tasks).issubset(stale_ids(progress))
         command = RetryRun(run.id, with_failed_dependents(progress, tasks), everything)
-        count = self._send_retry(progress, command, reports_repeats=not is_recomputing)
+        count = self._send_retry(progress, command, warns_of_reruns=not is_recomputing)
         earlier = earlier_runs(progress)
+        # The runs whose results it takes are not retried, but their edits show which of its inputs are stale.
         for source in earlier:
             self._revise(source, RetryRun(source.id), has_work=False)
         progress.revision = progress.revision._replace(inputs=stale_inputs(progress, earlier))
@@ -698,10 +736,12 @@ class RunManager:
         return count
 
     def _revise(self, run: RunProgress, command: RetryRun, *, has_work: bool) -> None:
+        """Find the functions of a run that the user has redefined, and if the retry `has_work`, store the new ones."""
         from agentflow.cluster.submitting.revision import revise
 
         if self.backend.closed or not self._has_calls(run.key):
             return
+        # Messages suggest code to type, so they need the program's name for the run.
         handle = self.registry.get(run.id)
         variable = variable_of(handle) if handle is not None else ""
         variable = variable or f"{variable_of(self.cluster, 'cluster')}.runs[{run.id!r}]"
@@ -710,59 +750,72 @@ class RunManager:
             self._renew_placements(run)  # the user may have corrected a helper or a global since
 
     def _renew_placements(self, run: RunProgress) -> None:
-        if self.backend.deployment.holds_nodes and not self.backend.moves_time:
-            returned = self._returned_payloads(run.id) if len(run.ids) > len(run.submitted) else []
-            for key in (("payload", run.key), *returned):
-                self.backend.renew_placements(self.backend.calls.objects.get(key))
+        """Pickle a run's functions again, with the current values of their globals, for this program's processes."""
+        if not self.backend.deployment.holds_nodes or self.backend.moves_time:
+            return
+        keys: list[Key] = [("payload", run.key)]
+        if len(run.ids) > len(
+            run.submitted
+        ):  # a task may have returned a workflow, which has calls of its own
+            keys += self._returned_payloads(run.id)
+        for key in keys:
+            self.backend.renew_placements(self.backend.calls.objects.get(key))
 
-    def _send_retry(self, run: RunProgress, command: RetryRun, *, reports_repeats: bool = True) -> int:
+    def _send_retry(self, run: RunProgress, command: RetryRun, *, warns_of_reruns: bool = True) -> int:
         """Have the masters run tasks again, and follow their run. Return the number of tasks."""
         token = object()
 
         def on_reply(reply: Any, final: bool) -> None:
-            if not final:
-                if not command.lost:  # otherwise the states stay as they are; see below
+            # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
+            changes_states = not command.lost
+            if not final:  # the caller has stopped waiting, and the retry may still take effect
+                if changes_states:
                     run.doubt_retry(token, self.registry.get(run.id))
                 return
             if not isinstance(reply, BaseException):
                 version, _, changed = reply
-                # The reader of a lost value waits for a new attempt, so its task need not be shown as pending.
-                self._resume(command.run, version, () if command.lost else starmap(range, changed))
+                pending = starmap(range, changed) if changes_states else ()
+                self._resume(command.run, version, pending)
             run.end_retry(token)
 
         with run.changed:
-            states = bytes(run.states)
+            states_before = bytes(run.states)
         run.open_retries.add(token)
-        _, count, changed = self._send_about(run.id, command, on_reply)
-        if reports_repeats and (command.tasks or not command.everything):
-            spans = [range(start, min(stop, len(states))) for start, stop in changed]
-            spans = [each for each in spans if COMPLETED in states[each.start : each.stop]]
-            completed = {at for each in spans for at in each if states[at] == COMPLETED}
-            _report_repeats(run, completed.difference(map(run.find, command.tasks)))
+        _, count, changed = self._send_for_run(run.id, command, on_reply)
+        asks_for_all = command.everything and not command.tasks
+        if warns_of_reruns and not asks_for_all:
+            spans = [range(start, min(stop, len(states_before))) for start, stop in changed]
+            # Searching bytes is much faster than the loop below, and a range of failed tasks has nothing to find.
+            spans = [each for each in spans if COMPLETED in states_before[each.start : each.stop]]
+            completed = {at for each in spans for at in each if states_before[at] == COMPLETED}
+            _warn_of_reruns(run, completed.difference(map(run.find, command.tasks)))
         return int(count)
 
     def _returned_payloads(self, run: RunId) -> list[Key]:
         """List the stored calls of the workflows that the tasks of a run returned."""
         backend = self.backend
-        keys = self._read_current(
-            run, lambda: list(side_keys(backend.plane().runs[run])) if self._is_in_tables(run) else []
-        )
+
+        def read_keys() -> list[Key]:
+            state = backend.plane().runs.get(run)
+            return [] if state is None else list(side_keys(state))
+
+        keys = self._read_current(run, read_keys)
         return [key for key in keys if key[0] == "payload" and key in backend.calls.objects]
 
     def recompute(self, run: RunProgress, values: Mapping[TaskId, AttemptId]) -> Collection[TaskId]:
-        """Recompute those values that have left the cache or an engine, and return their tasks. Only shared stores lose others."""
+        """Recompute those values that the cache, Dask or Ray has lost, and return their tasks.
+
+        Only a shared store can lose other values; see `shared_runs`.
+        """
         backend = self.backend
         if backend.closed or backend.must_await or run.id not in self.registry:
             return ()
         lost = {task: attempt for task, attempt in values.items() if self._is_lost(attempt)}
         if not lost or not self._has_calls(run.key):
             return ()
-        if (
-            run.done
-            and run.placements
-            and any(placement.takes_snapshot for placement in run.placements.of_run)
-        ):
-            self._renew_placements(run)
+        placements = run.placements.of_run if run.placements else ()
+        if run.done and any(placement.takes_snapshot for placement in placements):
+            self._renew_placements(run)  # the pickles of its functions were freed when the run ended
         self._run_again(run, lost)
         return lost
 
@@ -770,7 +823,9 @@ class RunManager:
         objects = self.backend.calls.objects
         if (held := objects.on_engine(("value", attempt))) is not None:
             return held.is_lost
-        return bool(self._unreadable) and (attempt in self._unreadable or is_evicted(objects, attempt))
+        if not self._unreadable:  # the cache's folder is searched only once a value has failed to load
+            return False
+        return attempt in self._unreadable or is_evicted(objects, attempt)
 
     def _run_again(self, run: RunProgress, lost: Mapping[TaskId, AttemptId]) -> int:
         """Have the masters recompute lost values, and follow the run again. Return the number of tasks."""
@@ -799,7 +854,7 @@ class RunManager:
 
     def check_can_run_again(self, run: RunProgress) -> None:
         """Raise if the functions and arguments of a run have been freed."""
-        if self.retention is None:
+        if self.retention is None:  # a simulation keeps every run
             return
         if run.id not in self.registry:
             raise NoSuchTask(f"{run.id} was released; submit the work again", task=run.id)
@@ -827,7 +882,7 @@ class RunManager:
                 return {}
             return {run: _Released(state, exclusive_attempts(plane, [state])[0], self.registry.progress(run))}
 
-        is_late = False
+        has_stopped_waiting = False
 
         def on_reply(reply: Any, final: bool) -> None:
             if isinstance(reply, BaseException):
@@ -837,17 +892,21 @@ class RunManager:
                 self.registry.pop(run, None)
             else:
                 self.retention.forget(run)
-            if is_late and backend.moves_time:
+            if not has_stopped_waiting:
+                return  # the caller deletes the objects
+            if backend.moves_time:  # a simulation does all its work on one thread
                 self._delete_released()
-            elif is_late:
+            else:
                 self._deleter.request(self._delete_released)
 
+        # The tables say what the run has stored, so they are read before the masters delete them.
         stored = self._read_current(run, read)
         try:
-            self._send_about(run, ForgetRun(run), on_reply)
+            self._send_for_run(run, ForgetRun(run), on_reply)
             self._delete_released()
         except (KeyboardInterrupt, Unknown):
-            is_late = True
+            # The masters may still release the run. `on_reply` sees to the objects then, unless it has run already.
+            has_stopped_waiting = True
             self._delete_released()
             raise
 
@@ -890,7 +949,7 @@ class RunManager:
         try:
             return loaded(value, attempt)
         except ObjectLost:
-            self._unreadable.add(attempt)
+            self._unreadable.add(attempt)  # so that `recompute` counts it as lost
             raise
 
     def progress_by_id(self, run: RunId) -> RunProgress | None:
@@ -917,7 +976,8 @@ class RunManager:
         """Explain why a task's value is not in the store, and how to get it back."""
         if self.backend.closed:
             return "its file was deleted when the cluster was closed, or it was left on an engine that has closed too; submit the workflow to a new one"
-        run, retry = self.registry.progress(run_id), f"run.retry(tasks=[{task!r}]) computes it again"
+        run = self.registry.progress(run_id)
+        retry = f"run.retry(tasks=[{task!r}]) computes it again"
         if run is None or self.retention is None or not self.retention.has_freed(run_id):
             return self.why_no_retry(run_id) or f"it is no longer in the store; {retry}"
         if not self._has_calls(run.key) or self.why_no_retry(run_id):
@@ -928,8 +988,11 @@ class RunManager:
         )
 
     def why_mixed(self, run: RunProgress) -> str:
-        """Explain why some results of a run, or of one whose results it takes, are wrong; empty without evidence of that."""
-        if not self._shared_globals.assignments.has_exposed_results:
+        """Explain how a global changed under the calls of a run, or of one whose results it takes; empty if none did.
+
+        The run's results then mix two values of that global; see `submission.assignments`.
+        """
+        if not self._shared_globals.assignments.has_exposed_results:  # the common case, which skips the walk
             return ""
 
         def sources_of(each: RunProgress) -> Iterator[RunProgress]:
@@ -952,14 +1015,14 @@ class _Request(NamedTuple):
     settings: CallerSettings
     tick: Tick | None
     caching: Caching | None
-    """That of the cluster when the submission began."""
+    """The cluster's caching when the submission began."""
     plan: Plan | None
     """The cache's keys and hits, if the cluster has a cache."""
     repeats: Repeats | None
     is_reusable: bool
     """Whether the user gets the run, and so may pass it as `reuse=`."""
     failing: FailingJob | None
-    """That of the job of which it is a part."""
+    """The record of first failures, if the workflow is one part of a job."""
 
 
 class _Code(NamedTuple):
@@ -968,11 +1031,11 @@ class _Code(NamedTuple):
     marks: CodeMarks
     """The hashes by which `reuse=` and `retry` recognize unchanged code."""
     search: Search
-    """Answers all questions of the submission about what its functions reach."""
+    """Finds the functions and variables that a function uses. All steps of the submission share it."""
     reached: Reached
-    """What all its calls reach."""
+    """The functions and variables that the workflow's calls use."""
     fingerprinter: Fingerprinter
-    """What has taken the marks."""
+    """The object that has computed `marks`."""
 
 
 class _FoundResults(NamedTuple):
@@ -1024,18 +1087,18 @@ class _Submission:
 
     def on_reply(self, reply: Any, final: bool) -> None:
         """Handle the masters' reply, or one of the updates that follow it."""
-        if self.earlier is not None:
+        if self.earlier is not None:  # that run has a subscription of its own
             return
-        if isinstance(reply, Unknown) and not final:
+        if isinstance(reply, Unknown) and not final:  # a timeout or an interrupt; the real reply may follow
             self._was_in_doubt = True
-        elif self._run is None:
+        elif self._run is None:  # it is registered, so this is an update
             self._manager.on_update(self._progress, reply, final)
         elif isinstance(reply, Refused):
             self.delete_stored()
-        elif not isinstance(reply, BaseException):
-            self._register(self._run, reply, is_followed=not final)
+        elif not isinstance(reply, BaseException):  # the run's id; updates follow unless the reply is final
+            self._register(self._run, reply, is_subscribed=not final)
 
-    def _register(self, run: Run, run_id: RunId, *, is_followed: bool) -> None:
+    def _register(self, run: Run, run_id: RunId, *, is_subscribed: bool) -> None:
         manager, progress = self._manager, self._progress
         self.earlier = manager.registry.get(run_id)
         if self.earlier is not None:
@@ -1047,8 +1110,9 @@ class _Submission:
         sources = map(manager.registry.progress, source_ids)
         progress.output.begin(run_id, [source.output for source in sources if source is not None])
         self._run = None
-        manager.register(run, is_followed=is_followed)
-        reuse, self._reuse = self._reuse, None
+        manager.register(run, is_subscribed=is_subscribed)
+        reuse = self._reuse
+        self._reuse = None  # like `_run`, it would stay referenced for as long as updates arrive
         if manager.retention is None:
             return
         if progress.cache_hits is not None:
@@ -1059,7 +1123,7 @@ class _Submission:
     def delete_stored(self) -> None:
         """Delete what was stored for a run that will not start."""
         objects = self._manager.backend.calls.objects
-        if self.is_first and not self._was_in_doubt:
+        if self.is_first and not self._was_in_doubt:  # otherwise another submission may rely on these calls
             objects.delete(("payload", self._progress.key))
             objects.delete(("facts", self._progress.key))
         for attempt in self._progress.cache_hits or ():
@@ -1069,12 +1133,15 @@ class _Submission:
 def _note_changed_variables(
     command: SubmitRun, table: CallTable, search: Search, *, is_at_home: bool
 ) -> None:
-    """Have the workers that are sent no module variables compare those that the program has changed."""
+    """Add the module variables that the program has changed to the table, for workers that import their own values."""
     code: list[Any] = []
     for at, *_ in two_of_each(command):
         call, placement = table.calls[at], table.placement_at(at)
-        is_covered = placement and (placement.has_local_processes or placement.variables is Variables.SHARED)
-        if call is not None and not is_covered:
+        # This program's processes are sent its variables, and its threads share them.
+        gets_variables = placement and (
+            placement.has_local_processes or placement.variables is Variables.SHARED
+        )
+        if call is not None and not gets_variables:
             code += [call.fn, *call.args, *call.kwargs.values()]
     if not code:
         return
@@ -1095,6 +1162,7 @@ def _checked_key(key: object) -> str:
 
 
 def _is_freed_or_final(run: RunProgress, at: int) -> bool:
+    """Return whether a task's value was freed already, or its run has ended and will free nothing more."""
     with run.changed:
         return run.done or at in run.released
 
@@ -1108,12 +1176,12 @@ def _warn_of_no_cache() -> None:
     )
 
 
-def _report_repeats(run: RunProgress, repeated: set[int]) -> None:
+def _warn_of_reruns(run: RunProgress, rerun: set[int]) -> None:
     """Tell the user which completed tasks run again although no retry named them."""
-    if repeated:
+    if rerun:
         _log.warning(
             "%s also runs %s again: a result that is needed and gone is computed again, and so is everything derived "
             "from a result that is replaced",
             run.id,
-            some_of([run.ids[at] for at in sorted(repeated)]),
+            some_of([run.ids[at] for at in sorted(rerun)]),
         )
