@@ -187,7 +187,7 @@ def test_the_rows_that_a_cancelled_batch_has_finished_are_stored(
     tmp_path, service, monkeypatch, outlasts_close
 ):
     monkeypatch.setattr(
-        BatchRun, "_watch", lambda *_: None
+        BatchRun, "_cut_if_slow", lambda *_: None
     )  # its alarm would store them before the cancellation
     service.slow_row = 190
     settings = {"masters": 1, "workers": 1, "max_tasks": 1, "cache": tmp_path}
