@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
+from agentflow.core.control.commands import FIRST_CACHED
 from agentflow.core.control.rules import LARGE_BYTES
 from agentflow.core.nodes.messages import Order
 from agentflow.execution.worker import batch_run
@@ -80,6 +81,14 @@ def test_a_value_that_its_task_still_refers_to_is_copied_for_the_reader():
 
 def test_the_readers_of_a_task_that_failed_are_returned():
     assert Chain(lambda: 1 / 0, abs, abs).run() == ["failed", "returned", "returned"]
+
+
+@pytest.mark.parametrize("producer", [3, FIRST_CACHED], ids=["computed", "cached"])
+def test_small_results_are_stored_together_if_their_input_comes_from_outside_the_batch(producer):
+    orders = [Order(10 + i, "run-1", i, f"t{i}", 1, "", call=i, inputs=((9, producer),)) for i in range(3)]
+    batch = BatchRun(orders, lambda *_: ("alone", True), give_back, print)
+    batch.collect_small(lambda outcomes: {10: "together"}, is_sent=False)
+    assert batch.run(lambda at, given: perform(lambda: at)) == ["together"]
 
 
 def test_a_batch_that_is_cut_reports_what_has_ended_and_stores_what_is_still_needed():
