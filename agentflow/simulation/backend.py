@@ -307,18 +307,18 @@ class VirtualRunManager(RunManager):
         with self.backend.recording(lambda: call_of("forget", run)):
             super().forget(run)
 
-    def update(self, run_id: RunId, message: Any, final: bool) -> None:
+    def update(self, run_id: RunId, message: Any) -> None:
         """Pass an update to a run, if it is known."""
         run = self.registry.progress(run_id)
         if run is not None:
-            run.update(message, final)
+            run.update(message)
 
     def replay_updates(self) -> None:
         """Pass the runs all updates in the trace."""
         if self.registry:
             for record in self.backend.world.trace:
                 if record.kind == "answer" and isinstance(record.payload, Progress):
-                    self.update(record.payload.run, record.payload, record.payload.done)
+                    self.update(record.payload.run, record.payload)
 
     def copy_runs(self, origin: VirtualRunManager, run_ids: Collection[RunId]) -> None:
         """Create new handles, without any updates, for some runs of another simulation."""
@@ -333,8 +333,7 @@ class VirtualRunManager(RunManager):
             if run.id not in kept:
                 del self.registry[run.id]
                 run.update(
-                    NoSuchTask(f"the simulation was rewound to before {run.id} was submitted", task=run.id),
-                    True,
+                    NoSuchTask(f"the simulation was rewound to before {run.id} was submitted", task=run.id)
                 )
                 # A later run will get the same id, and this handle must not show that run.
                 run.id = f"{run.id} (undone by rewind)"

@@ -35,7 +35,7 @@ class Owner(Protocol):
         """Raise a failed assertion in a state machine as a violation."""
         ...
 
-    def hear(self, run: RunId, message: Any, final: bool) -> None:
+    def hear(self, run: RunId, message: Any) -> None:
         """Pass on a progress update of a run."""
         ...
 

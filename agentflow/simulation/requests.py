@@ -112,7 +112,7 @@ class ClientRequests:
 
     def _on_progress(self, run: RunId, message: Any, final: bool) -> None:
         if self._world.sim is not None:
-            self._world.sim.hear(run, message, final)
+            self._world.sim.hear(run, message)
 
     def _note_answers(self, number: int, what: str) -> Callback:
         self.by_hand[number] = Asked(what)

@@ -1306,9 +1306,9 @@ class Simulation(ClusterAPI):
         known = Reproduction(seed=self.seed, line=self._reproducing_line())
         self._checker.assertion_verdict(error).reproducible(known).raise_if_violated()
 
-    def hear(self, run: RunId, message: Any, final: bool) -> None:
+    def hear(self, run: RunId, message: Any) -> None:
         """Pass a progress update to a run."""
-        self._runs.update(run, message, final)
+        self._runs.update(run, message)
 
     def spoken(
         self, agent: NodeId, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]

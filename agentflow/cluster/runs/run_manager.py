@@ -584,7 +584,7 @@ class RunManager:
         if not progress.has_reported_loss and (rerun := progress.replaced_unasked(update)):
             progress.has_reported_loss = True
             progress.context.copy().run(_warn_of_reruns, progress, rerun)
-        progress.update(update, final)
+        progress.update(update)
         self._spare.note_update(progress, update)
 
     def _resume(self, run_id: RunId, version: int, pending: Iterable[range] = ()) -> None:

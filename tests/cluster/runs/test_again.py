@@ -106,7 +106,7 @@ def test_a_value_is_there_again_though_all_news_of_its_task_came_at_once(mended)
         run.result("a")
     completed, value = bytes([StateCode.COMPLETED]), run._progress.attempts[-1]
     run._progress.update(
-        Progress(run.id, run._progress.version, (0,), completed, (value,), {}, {}, len(run), (), True), True
+        Progress(run.id, run._progress.version, (0,), completed, (value,), {}, {}, len(run), (), True)
     )
     assert run.result("a") == run.result(run.tasks[-1])
 

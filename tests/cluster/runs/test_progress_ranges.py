@@ -12,9 +12,7 @@ from agentflow.core.nodes.messages import Progress
 
 def apply(run, changes):
     tasks, states, values = zip(*changes, strict=True)
-    run.update(
-        Progress(run.id, run.version, tasks, bytes(states), values, {}, {}, len(run.ids), (), False), False
-    )
+    run.update(Progress(run.id, run.version, tasks, bytes(states), values, {}, {}, len(run.ids), (), False))
 
 
 @pytest.mark.parametrize("seed", range(5))

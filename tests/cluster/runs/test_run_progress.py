@@ -14,7 +14,7 @@ def test_a_retry_that_completes_before_its_first_update_clears_the_old_failure(s
     slow = RunProgress(None, progress_of(run).backend, run.id, flow, run.tasks, run.key, run.ends)
 
     def catch_up():
-        slow.update(progress_from(sim.plane().runs[run.id], slow.version, len(slow.ids)), True)
+        slow.update(progress_from(sim.plane().runs[run.id], slow.version, len(slow.ids)))
 
     catch_up()
     assert (list(slow.failures), slow.roots) == ([0], {1: 0})
