@@ -754,9 +754,8 @@ class RunManager:
         if not self.backend.deployment.holds_nodes or self.backend.moves_time:
             return
         keys: list[Key] = [("payload", run.key)]
-        if len(run.ids) > len(
-            run.submitted
-        ):  # a task may have returned a workflow, which has calls of its own
+        # A task may have returned a workflow, which has calls of its own.
+        if len(run.ids) > len(run.submitted):
             keys += self._returned_payloads(run.id)
         for key in keys:
             self.backend.renew_placements(self.backend.calls.objects.get(key))

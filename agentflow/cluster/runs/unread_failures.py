@@ -111,7 +111,7 @@ def _must_be_raised(run: RunProgress) -> bool:
 def _why_raised(failed: list[RunProgress]) -> str:
     return (
         f"{_count_failures(failed)} failed, and the program never read the error. To go on in spite of failures, "
-        "keep the run in a variable, or pass return_exceptions=True."
+        "read it with run.exception(), or pass return_exceptions=True."
     )
 
 

@@ -144,7 +144,7 @@ def _results_as_items(run: Any) -> Iterable[Any]:
     return items
 
 
-# Stored calls and the workers of older releases know this class by its module and name.
+# Stored calls know this class by its module and name.
 class Spread(Wrapper):
     """Calls a function with the items of a tuple as its first arguments."""
 
