@@ -601,7 +601,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         """Release a stuck lock regardless of its holder, and make the holder's token stale.
 
         The holder gets `LockLost`: at once in this process, and in another at its next renewal. The attempt of a task
-        that declared the lock fails, and its result is discarded.
+        that declared the lock fails, and its result is discarded. The task runs again if it has `retries=`.
 
         Parameters
         ----------
@@ -613,7 +613,7 @@ class ClusterAPI(Watchable, SuggestsNames):
         Returns
         -------
         bool
-            False if nobody held the lock. Nothing has changed then.
+            False if the lock was free. Nothing has changed then.
 
         Examples
         --------

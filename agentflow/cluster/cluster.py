@@ -138,7 +138,8 @@ class Cluster(ClusterAPI, metaclass=OnePerCell):
     trace_limit : int
         The number of recent events that the trace keeps; fewer if they list many tasks.
     speed : float
-        Cluster seconds per real second: 0.05 is slow motion for a lecture, and 0 stops time.
+        Cluster seconds per real second: 0.05 is slow motion for a lecture, and 0 stops time. In slow motion, at 0.2
+        and below, a message takes 20 ms of cluster time unless you have set a latency.
     max_result_bytes : int, optional
         A task whose result is larger fails with `ResultTooLarge`.
     objects : str or path, optional

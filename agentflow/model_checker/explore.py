@@ -104,7 +104,8 @@ def explore(
         unlike in a `Simulation`; a counterexample marks those that do.
     symmetric : collection of str
         Interchangeable nodes, such as the acceptors of Paxos. States that differ only by a permutation of
-        these nodes count as one. Properties must not refer to them by name.
+        these nodes count as one. Properties must not refer to them by name. The search checks that the nodes
+        behave alike, and raises if they do not.
     timeouts : int, optional
         How often timers may fire in total; unlimited by default. If the nodes keep resetting their
         timers, only this limit makes the state space finite, so that a proof is possible.

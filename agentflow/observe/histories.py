@@ -58,7 +58,7 @@ def check_history(
         `mutex` has the first two.
     initial : optional
         The value with which every register begins; None means empty. By default `register` and `kv` begin empty,
-        and `rw-register` takes one value per key that nobody wrote for the initial one, and says so in the verdict.
+        and `rw-register` takes one unwritten value per key for the initial one, and says so in the verdict.
 
     Returns
     -------

@@ -1,7 +1,7 @@
 """Decides whether and when the supervisor restarts a node of a home.
 
-Invariant: a restarted node checks that it is still wanted after it has taken its lock. So whoever ends the supervision and
-then looks for running nodes either sees the process, or the process exits by itself.
+Invariant: a restarted node checks that it is still wanted after it has taken its lock. So if a program ends the supervision
+and then looks for running nodes, either it sees the process or the process exits by itself.
 """
 
 from __future__ import annotations

@@ -1208,7 +1208,7 @@ class Simulation(ClusterAPI):
         decisions : iterable of str, optional
             The checks on values passed to `ctx.decide`: `agreement` (no two differ) and `validity` (each was first passed
             to some node by its user). `()` disables both. By default both apply, but validity is left unchecked if a
-            node decides a node's name, a bool, "commit" or "abort" that nobody proposed. The simulation of an `explore`
+            node decides a node's name, a bool, "commit" or "abort" that was not proposed. The simulation of an `explore`
             defaults to the `decisions` of that search.
         steps : int
             The step limit of the search for a linearization.

@@ -1,6 +1,6 @@
 """The owner's side: calls the methods of agents and store clients for their proxies.
 
-Invariant: the bus's loop never waits for a socket, so a paused worker delays nobody else.
+Invariant: the bus's loop never waits for a socket, so a paused worker delays no other caller.
 """
 
 from __future__ import annotations
