@@ -49,10 +49,16 @@ def test_the_names_that_release_0_9_stored_with_runs_and_results_keep_their_keys
 
 
 def test_each_former_name_is_gone_and_each_current_one_exists():
-    for former, current in MOVED.items():
+    for current in MOVED.values():
         assert importlib.import_module(current).__name__ == current
+    for former in MOVED.keys() - {"agentflow.execution.cache.fingerprints.files"}:
         with pytest.raises(ModuleNotFoundError):
             importlib.import_module(former)
+
+
+def test_a_users_own_pickle_of_a_file_from_release_0_9_opens_with_plain_pickle():
+    (file,) = pickle.loads((DATA / "file_0_9.pickle").read_bytes())["args"]
+    assert (type(file), file) == (af.File, "may.csv")
 
 
 def test_a_pickle_with_a_former_name_keeps_its_buffers():
