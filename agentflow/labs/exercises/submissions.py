@@ -6,9 +6,11 @@ cells or an error message.
 
 from __future__ import annotations
 
+import io
 import json
 import os
 import re
+import tokenize
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +20,7 @@ import msgspec
 from agentflow._util.system.paths import path_of
 from agentflow.errors import InvalidConfig
 from agentflow.labs.exercises.isolation.student_files import files_in, is_clutter
-from agentflow.user_files.text import decode, syntax_advice
+from agentflow.user_files.text import decode, syntax_advice, wide_encoding
 
 _ADVICE: Final = "ask for a notebook (.ipynb), a Python file (.py) or a .zip of them"
 
@@ -187,7 +189,15 @@ def cells_of(file: Path) -> tuple[list[str], str]:
     if suffix not in (".ipynb", ".py", *_TEXT):
         return [], unsupported
     try:
-        text = decode(file.read_bytes(), "it", field="folder")
+        data = file.read_bytes()
+        if suffix == ".py" and not wide_encoding(data):
+            # As Python reads it: in UTF-8, unless it has a coding line.
+            encoding, _ = tokenize.detect_encoding(io.BytesIO(data).readline)
+            text = data.decode(encoding)
+        else:
+            text = decode(data, "it", field="folder")
+    except (SyntaxError, UnicodeError, LookupError):
+        return [], "it is not UTF-8 text, and has no coding line that fits; save it as plain text in UTF-8"
     except OSError as error:
         return [], f"it cannot be read: {error.strerror}"
     except InvalidConfig as error:

@@ -204,6 +204,17 @@ def test_a_solution_in_another_kind_of_file_earns_its_points_once(tmp_path):
     assert snapshot(tmp_path) == before
 
 
+def test_a_python_file_in_a_code_page_is_read_only_if_it_declares_that(tmp_path):
+    file = tmp_path / "clock.py"
+    file.write_bytes("# coding: cp1252\nname = 'Zoë'".encode("cp1252"))
+    assert cells_of(file) == (["# coding: cp1252\nname = 'Zoë'"], "")
+    for undeclared in ("name = 'Zoë'", "\n\n\nname = 'Zoë'"):
+        file.write_bytes(undeclared.encode("cp1252"))
+        cells, reason = cells_of(file)
+        assert not cells
+        assert reason.endswith("save it as plain text in UTF-8")
+
+
 @pytest.mark.slow
 def test_each_notebook_has_rows_and_of_other_files_the_best_counts(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr("agentflow.cli.grade.get", lambda name: CLOCK)
