@@ -17,14 +17,16 @@ import sys
 import threading
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from multiprocessing.connection import Connection
 from multiprocessing.context import SpawnContext
-from typing import Any, TypeVar, cast
+from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from agentflow._util.system import janitor
 from agentflow.core.custom_nodes.remote_nodes import BoundToProcess
 from agentflow.executors.spawning import loky_process, sigint_blocked, unblock_sigint
 from agentflow.serialization.pickling import dumps, unpack
+
+if TYPE_CHECKING:
+    from multiprocessing.connection import _ConnectionBase  # a pipe's class differs on Windows
 
 Given = TypeVar("Given")
 Made = TypeVar("Made")
@@ -107,7 +109,7 @@ def _call(sent: bytes, argument: Any) -> Any:
     return _function(sent)(argument)
 
 
-def _prepare(parent: Connection) -> None:
+def _prepare(parent: _ConnectionBase) -> None:
     # The parent handles an interrupt, and kills this process.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     unblock_sigint()
@@ -116,7 +118,7 @@ def _prepare(parent: Connection) -> None:
     threading.Thread(target=_end_with, args=(parent,), name="agentflow-parent", daemon=True).start()
 
 
-def _end_with(parent: Connection) -> None:
+def _end_with(parent: _ConnectionBase) -> None:
     """Exit this process when its parent exits, even if the parent was killed and could not clean up."""
     with contextlib.suppress(EOFError, OSError):
         parent.recv_bytes()

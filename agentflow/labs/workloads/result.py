@@ -104,8 +104,8 @@ class WorkloadResult(Viewable):
     @cached_property
     def stable(self) -> list[tuple[Op, float]]:
         """The invocation and the stable latency of each element of a set."""
-        checked = (part.facts for part in self.verdict.parts if "stable_latencies" in part.facts)
-        seconds = next(checked, {}).get("stable_latencies", {})
+        checked = (part for part in self.verdict.parts if "stable_latencies" in part.facts)
+        seconds: dict[Any, float] = next((part.facts["stable_latencies"] for part in checked), {})
         adds = (call for call, _ in self.pairs if seconds and call["f"] == "add")
         return [(call, 1000 * seconds[call["value"]]) for call in adds if call["value"] in seconds]
 
