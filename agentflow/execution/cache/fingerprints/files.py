@@ -4,6 +4,4 @@ Users pickle a workflow's dict, or a run's table with its arguments. They read i
 `stored_names` cannot translate these.
 """
 
-from agentflow.execution.fingerprints.files import File, _Origin, _path_here
-
-__all__ = ["File", "_Origin", "_path_here"]
+from agentflow.execution.fingerprints.files import File, _Origin, _path_here  # noqa: F401
