@@ -268,6 +268,9 @@ class LongMap:
         require(not false or "worker" in self.faults, "false hit", f"{self.named(false)} were not computed")
         self.known = completed
         self.may_be_known = {task for task, row in rows.items() if row.state == "CANCELLED"}
+        # On a busy machine any call may time out. On a thread it then still returns, and the cache stores its result.
+        attempts = self.run.frames.attempts()
+        self.may_be_known |= set(attempts.task[attempts.state == "TIMED_OUT"])
 
     def named(self, tasks):
         traits = {self.task_of(position): trait for position, trait in self.traits.items()}
