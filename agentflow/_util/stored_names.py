@@ -1,7 +1,7 @@
 """The former names of our modules, for the stored data that has them.
 
 A pickle names each class and function by its module, and a key of the cache does too. When a module moves, homes,
-backups and caches still have its old name. That name cannot be imported: only the readers of stored data translate it.
+backups and caches still have its old name. The readers of stored data translate that name, so it needs no module.
 """
 
 from __future__ import annotations
@@ -143,7 +143,7 @@ def loads(data: bytes | memoryview, buffers: Sequence[Any] = ()) -> Any:
     'agentflow.execution.fingerprints.files'
     """
     try:
-        # An `Unpickler` needs a copy of the data, which takes ten times as long for a large value in a mapped file.
+        # An `Unpickler` needs a copy of the data, which is slow for a large value in a mapped file.
         return pickle.loads(data, buffers=buffers)
     except ModuleNotFoundError as error:
         if not _is_ours(error.name or ""):
