@@ -263,14 +263,21 @@ class LongMap:
         hits = {task for task in completed if rows[task].cached or not rows[task].attempts}
         missed = self.known - hits - self.tasks_with(*MAY_MISS)
         require(not missed, "missed hit", f"{len(missed)} tasks were computed again: {self.named(missed)}")
+        # A late result serves the task's retry in this run, or the next run.
+        late = self.late_tasks()
         # A batch that was lost or cancelled may have filled the cache. Its values are compared like any others.
-        false = hits - self.known - self.may_be_known
+        false = hits - self.known - self.may_be_known - late
         require(not false or "worker" in self.faults, "false hit", f"{self.named(false)} were not computed")
         self.known = completed
         self.may_be_known = {task for task, row in rows.items() if row.state == "CANCELLED"}
-        # On a busy machine any call may time out. On a thread it then still returns, and the cache stores its result.
+        self.may_be_known |= late
+
+    def late_tasks(self):
+        """Return the tasks whose call may have filled the cache after its timeout, which any call can reach under load."""
+        if self.cluster.cache is None or self.on == "processes":  # a process is killed at the timeout
+            return set()
         attempts = self.run.frames.attempts()
-        self.may_be_known |= set(attempts.task[attempts.state == "TIMED_OUT"])
+        return set(attempts.task[attempts.state == "TIMED_OUT"])
 
     def named(self, tasks):
         traits = {self.task_of(position): trait for position, trait in self.traits.items()}

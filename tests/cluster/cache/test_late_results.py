@@ -264,6 +264,15 @@ def test_a_call_that_returns_after_its_timeout_is_stored(cluster, service):
     assert cluster.submit(ask, 0).result(timeout=SOON) == "late"
 
 
+def test_the_retry_of_a_call_that_timed_out_takes_its_late_result(cluster, service):
+    # With `max_running=1`, the retry starts only when the first call has returned.
+    run = cluster.submit(ask, 0, timeout=0.2, retries=3, max_running=1)
+    assert service.abandoned.wait(SOON)
+    service.answer()
+    assert run.result(timeout=SOON) == "late"
+    assert service.calls == [0]
+
+
 @pytest.mark.parametrize("overlooks_retry", [False, True])
 def test_a_late_result_does_not_displace_that_of_its_retry(cluster, service, monkeypatch, overlooks_retry):
     if overlooks_retry:  # as when both are published at the same moment
