@@ -119,6 +119,13 @@ def timed(job: Callable[[], np.ndarray]) -> tuple[Times, np.ndarray]:
     return Times(time.process_time() - cpu, time.perf_counter() - began), vectors
 
 
+def load_model() -> None:
+    """Load the model in a task. If the loop loaded it, the cache would not know its files, and would store nothing."""
+    with tempfile.TemporaryDirectory(prefix="bench-models-") as folder, af.Cluster(cache=folder) as cluster:
+        cluster.submit(embed, ["a text"]).result(progress=False)
+        assert cluster.outdated(cluster.submit, embed, ["a text"]).empty
+
+
 def one_round(texts: list[str]) -> dict[str, Times]:
     """Time every way with new caches, and check that all give the loop's vectors."""
     import datasets
@@ -201,7 +208,8 @@ def main() -> None:
     parser.add_argument("--rows", default="20000,200000", help="the numbers of rows for the trivial function")
     parser.add_argument("--write", action="store_true")
     options = parser.parse_args()
-    one_round(texts_of(2 * BATCH_SIZE, *WORD_COUNTS[0]))  # for the imports and the model
+    load_model()
+    one_round(texts_of(2 * BATCH_SIZE, *WORD_COUNTS[0]))  # for the imports
     columns = []
     for least, most in WORD_COUNTS:
         print(f"{options.texts:,} texts of {least} to {most} words: CPU time, elapsed time")
