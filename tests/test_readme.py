@@ -126,8 +126,8 @@ def table_rows(text, heading):
 def test_the_speed_table_quotes_the_measured_figures():
     measured = {}
     for row in table_rows(MANUAL["reference/figures.md"], "Ordinary jobs"):
-        job, loop, auto, joblib_default, joblib_best, dask_default, dask_best, threads, _processes = row
-        measured[f"{job} ({loop})".lower()] = [threads, auto, joblib_best, dask_best]
+        job, loop, auto, joblib_default, joblib_best, dask_default, dask_best, threads, processes = row
+        measured[f"{job} ({loop})".lower()] = [threads, auto, processes, joblib_best, dask_best]
         if "HTTP requests" in job:
             assert f"the requests take {joblib_default} and {dask_default}." in README
     quoted = {job.lower(): times for job, *times in table_rows(README, "Speed")}
@@ -136,10 +136,12 @@ def test_the_speed_table_quotes_the_measured_figures():
 
 def test_the_conclusion_on_speed_follows_from_the_table():
     rows = table_rows(README, "Speed")
-    assert "it is faster in all six jobs" in README
+    assert "it is at least as fast in all six jobs" in README
+    assert "With the right `executor=`, agentflow is close" in README
     assert len(rows) == 6
-    for job, threads, auto, joblib, _dask in rows:
-        assert float(joblib) < min(float(threads), float(auto)), job
+    for job, *executors, joblib, _dask in rows:
+        behind = min(map(float, executors)) - float(joblib)
+        assert 0 <= round(behind, 2) <= 0.1, job
 
 
 @pytest.mark.parametrize(
