@@ -129,7 +129,7 @@ def test_the_speed_table_quotes_the_measured_figures():
         job, loop, auto, joblib_default, joblib_best, dask_default, dask_best, threads, processes = row
         measured[f"{job} ({loop})".lower()] = [threads, auto, processes, joblib_best, dask_best]
         if "HTTP requests" in job:
-            assert f"the requests take {joblib_default} and {dask_default}." in README
+            assert f"joblib and Dask have {joblib_default} and {dask_default} for the requests." in README
     quoted = {job.lower(): times for job, *times in table_rows(README, "Speed")}
     assert quoted == {job: measured.get(job) for job in quoted}
 
