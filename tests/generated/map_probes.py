@@ -147,7 +147,7 @@ class LongMap:
         rows, attempts = tables_of(self.run)
         outcomes = self.check_tasks(model, rows, attempts)
         check_overlap(itertools.chain(*attempts.values()))
-        self.check_hits({task: rows[task] for task in model})
+        self.check_hits({task: rows[task] for task in model}, attempts)
         # Each reader changes what it has read, which the next one must not see.
         self.check_results(outcomes)
         self.check_table(model, outcomes)
@@ -257,14 +257,14 @@ class LongMap:
         secs = self.secs_of(attempt)
         require(secs >= slept - CLOCK_SECS, "times", f"{story}, and slept {slept} s in {secs} s")
 
-    def check_hits(self, rows):
+    def check_hits(self, rows, attempts):
         """Require that exactly the known tasks were not computed."""
         completed = {task for task, row in rows.items() if row.state == "COMPLETED"}
         hits = {task for task in completed if rows[task].cached or not rows[task].attempts}
         missed = self.known - hits - self.tasks_with(*MAY_MISS)
         require(not missed, "missed hit", f"{len(missed)} tasks were computed again: {self.named(missed)}")
         # A late result serves the task's retry in this run, or the next run.
-        late = self.late_tasks()
+        late = self.late_tasks(attempts)
         # A batch that was lost or cancelled may have filled the cache. Its values are compared like any others.
         false = hits - self.known - self.may_be_known - late
         require(not false or "worker" in self.faults, "false hit", f"{self.named(false)} were not computed")
@@ -272,12 +272,11 @@ class LongMap:
         self.may_be_known = {task for task, row in rows.items() if row.state == "CANCELLED"}
         self.may_be_known |= late
 
-    def late_tasks(self):
+    def late_tasks(self, attempts):
         """Return the tasks whose call may have filled the cache after its timeout, which any call can reach under load."""
         if self.cluster.cache is None or self.on == "processes":  # a process is killed at the timeout
             return set()
-        attempts = self.run.frames.attempts()
-        return set(attempts.task[attempts.state == "TIMED_OUT"])
+        return {each.task for each in itertools.chain(*attempts.values()) if each.state == "TIMED_OUT"}
 
     def named(self, tasks):
         traits = {self.task_of(position): trait for position, trait in self.traits.items()}
