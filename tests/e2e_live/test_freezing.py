@@ -113,6 +113,32 @@ def test_a_kernel_that_died_leaves_a_clear_last_state(sheet):
     book.problems.clear()  # the websocket's own complaint about the kernel
 
 
+SLOW_DRAWING = """
+import threading
+from agentflow.notebook.live.runs.run import RunScene
+drawn, whole = threading.Event(), RunScene.snapshot
+def slow(self, reading):
+    if threading.current_thread().name == "agentflow-views":
+        drawn.wait()
+    return whole(self, reading)
+RunScene.snapshot = slow
+run = cluster.submit(drawn.wait)
+run
+"""
+
+
+def test_a_view_that_waits_for_the_drawing_of_another_names_that_cause(sheet):
+    book = sheet("import agentflow as af\ncluster = af.Cluster(masters=3, workers=1)\ncluster", SLOW_DRAWING)
+    assert book.run()
+    notice = book.at("af-cluster").get_by_test_id("af-stale")
+    try:
+        expect(notice).to_contain_text("a large view is being drawn")
+        assert book.execute("print(cluster.submit(abs, -1).result(timeout=30))").strip() == "1"
+    finally:
+        book.execute("drawn.set()")
+    expect(notice).to_be_hidden()
+
+
 BREAK = """
 from agentflow.notebook.live.{module} import {scene} as Scene
 whole = Scene.snapshot

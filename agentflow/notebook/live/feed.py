@@ -187,7 +187,7 @@ class Feed:
         if what == "resync" and (shown is None or requester is not view):
             self.submit(lambda: self._send_history(view, requester))
         if what == "seen":
-            # The reply lets the browser distinguish a dead kernel from a blocked cluster loop.
+            # The reply lets the browser distinguish a dead kernel from updates that are late.
             self.submit(lambda: requester.send({"what": "here"}))
         if shown is None:
             if what == "seen":

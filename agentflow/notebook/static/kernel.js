@@ -157,7 +157,8 @@ export function view(model, el, { name, draw, keep, history }) {
     const isLate = seen() && now - state.updatedAt > PATIENCE_MS;
     if (isLate && now - state.answeredAt > PATIENCE_MS) return state.page.silent + last;
     if (failed) return `This view is out of date, because it could not be drawn: ${failed}`;
-    return isLate ? "The kernel is responding, but the cluster is not: its event loop is blocked." : "";
+    // One thread updates all views of a cluster, so the browser cannot tell which of the two holds it up.
+    return isLate ? "This view is out of date. Either a large view is being drawn, or the cluster's event loop is blocked." : "";
   }
   // A finished view is never stale, but its buttons need the kernel, the cluster and the subject.
   function canAct() {
