@@ -12,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from agentflow.executors.thread_stack import TaskThread
+
 PATIENCE = 15.0
 """Seconds that a thread or child may take to exit. It is shorter than the idle timeouts after which some exit anyway."""
 
@@ -89,12 +91,16 @@ class Resources:
             # It ends a second after the last task, for which each test of a shared cluster would wait.
             if thread.name != "agentflow-unpatch"
         }
+        runners = [thread.owner for thread in self.threads if isinstance(thread, TaskThread)]
+        self.pools = {runner._stack for runner in runners if runner is not None}
         self.files = set(os.listdir())
         self.children = children()
         self.ports = listening()
 
     def since(self, before):
-        found = [f"thread {thread.name}" for thread in self.threads - before.threads]
+        # A cluster that tests share may start another thread at any time, and keeps it until it is closed.
+        pooled = {thread for pool in before.pools for thread in pool._idle}
+        found = [f"thread {thread.name}" for thread in self.threads - before.threads - pooled]
         for pid in self.children - before.children:
             try:
                 name = " ".join(psutil.Process(pid).cmdline()[:4])
