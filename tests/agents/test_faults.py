@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import weakref
 
 import pytest
 
@@ -263,13 +264,30 @@ def test_a_handler_in_virtual_time_has_no_threads(sim):
         a.request("b").result()
 
 
-def test_a_simulation_that_is_dropped_in_the_middle_of_a_handler_goes_quietly(sim):
+def test_a_simulation_that_is_dropped_in_the_middle_of_a_handler_goes_quietly(caplog, capfd):
+    sim = af.Simulation(masters=0, seed=7)  # not the fixture, which pytest would keep alive
     a, b = sim.agent("a"), sim.agent("b")
-    echo(b, delay=100)
-    a.request("b").cancel()
+    steps = []
+
+    @b.on("task_request")
+    async def wait(message):
+        steps.append("began")
+        try:
+            await asyncio.sleep(100)
+        finally:
+            steps.append("ended")
+
+    a.request("b", timeout_ms=600_000)
     sim.run_for(1)
+    assert steps == ["began"]
+    dropped = weakref.ref(sim)
     del a, b, sim
     gc.collect()
+    assert dropped() is None
+    assert steps == ["began", "ended"]
+    # A warning, or an exception in a finalizer, fails any test.
+    assert caplog.messages == []
+    assert capfd.readouterr() == ("", "")
 
 
 # --- what one sees ----------------------------------------------------------------------------------------

@@ -80,7 +80,11 @@ def test_a_result_that_does_not_know_its_shape_is_exported(tmp_path):
     class Lazy:
         shape = (object(), 2)
 
+        def __repr__(self):
+            return "a lazy table"
+
     af.Simulation(masters=1, workers=1).submit(Lazy).wait(600).frames.export(tmp_path, format="csv")
+    assert read(tmp_path, "csv")["results"].value.tolist() == ["a lazy table"]
 
 
 @pytest.mark.parametrize("form", FORMATS)
