@@ -54,11 +54,12 @@ def nothing_left_behind(watched):
 
 
 @pytest.fixture(autouse=True)
-def unseeded_program():
-    """Keep the seed of an earlier test, or of Hypothesis, from causing a warning about tasks that draw."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("agentflow.execution.submission.program_seeds.is_seeded", lambda generator: False)
-        yield
+def unseeded_numpy():
+    """Undo the `np.random.seed` of an earlier test, or of Hypothesis, which would cause a warning about tasks that draw."""
+    numpy_random = sys.modules.get("numpy.random")
+    # That call drops the seed sequence, and only a new generator has one again.
+    if numpy_random is not None and numpy_random.get_bit_generator().seed_seq is None:
+        numpy_random.set_bit_generator(numpy_random.MT19937())
 
 
 @pytest.fixture(scope="session")

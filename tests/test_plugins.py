@@ -123,12 +123,14 @@ def test_an_exception_on_the_loop_fails_a_test_that_does_not_expect_it_without_a
 
 
 CHANGES = """
-import os, sys
+import linecache, os, sys
 
 def test_starts_afresh_and_changes_everything(tmp_path):
     assert not any(os.path.isdir(f"{each}/written") for each in sys.path)
     assert not any(name.startswith("written") for name in sys.modules)
     assert "ADDED" not in os.environ
+    assert "<cell>" not in linecache.cache
+    linecache.cache["<cell>"] = (0, None, ["random.seed(1)"], "<cell>")
     os.environ["ADDED"] = os.environ.pop("DELETED")
     (tmp_path / "written").mkdir()
     (tmp_path / "written" / "prices.py").touch()
@@ -137,7 +139,7 @@ def test_starts_afresh_and_changes_everything(tmp_path):
 """
 
 
-def test_a_file_does_not_get_the_path_variables_and_modules_of_an_earlier_one(tmp_path, monkeypatch):
+def test_a_file_does_not_get_the_path_variables_cells_and_modules_of_an_earlier_one(tmp_path, monkeypatch):
     monkeypatch.setenv("DELETED", "1")
     for name in ("test_first.py", "test_second.py"):
         (tmp_path / name).write_text(CHANGES)

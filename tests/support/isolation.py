@@ -1,9 +1,10 @@
-"""A pytest plugin that keeps a test file's import path, environment and temporary modules from reaching later files.
+"""A pytest plugin that keeps a test file's import path, environment, cells and temporary modules from reaching later files.
 
 Which files come first in a worker of pytest-xdist depends on timing. Ray puts a folder with its own copy of psutil on the
 path, and Dask sets the thread limits of its workers. A home chooses a run's process by both.
 """
 
+import linecache
 import os
 import sys
 
@@ -18,6 +19,7 @@ def own_surroundings(tmp_path_factory):
     path, variables, modules = sys.path.copy(), variables_here(), set(sys.modules)
     yield
     sys.path[:] = path
+    linecache.clearcache()  # a `random.seed(1)` in the source of a cell counts for as long as it is there
     apply_changes(changes_between(os.environ, variables))
     forget_modules_in(str(tmp_path_factory.getbasetemp()), sys.modules.copy().keys() - modules)
 

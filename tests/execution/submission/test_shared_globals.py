@@ -12,8 +12,8 @@ import agentflow as af
 
 
 @pytest.fixture(autouse=True)
-def unseeded_program(monkeypatch):
-    """Here the seeds of the program count, but not those in the cells of earlier tests."""
+def no_earlier_cells(monkeypatch):
+    """Keep the seeds in the cells of earlier tests from counting."""
     monkeypatch.setattr(linecache, "cache", {})
 
 
