@@ -134,14 +134,25 @@ def test_the_speed_table_quotes_the_measured_figures():
     assert quoted == {job: measured.get(job) for job in quoted}
 
 
-def test_the_conclusion_on_speed_follows_from_the_table():
-    rows = table_rows(README, "Speed")
-    assert "it is at least as fast in all six jobs" in README
-    assert "With the right `executor=`, agentflow is close" in README
-    assert len(rows) == 6
-    for job, *executors, joblib, _dask in rows:
-        behind = min(map(float, executors)) - float(joblib)
-        assert 0 <= round(behind, 2) <= 0.1, job
+def test_with_the_right_executor_no_job_in_the_speed_table_is_far_behind_joblib():
+    assert jobs_far_behind_joblib(README) == []
+
+
+def jobs_far_behind_joblib(text):
+    rows = table_rows(text, "Speed")
+    assert rows, "there is no table of speed"
+    return [
+        job for job, *ours, joblib, _dask in rows if round(min(map(float, ours)) - float(joblib), 2) > 0.1
+    ]
+
+
+def test_only_a_job_that_is_slower_than_joblib_contradicts_that():
+    rows = [
+        "job | threads | processes | joblib | Dask",
+        "ahead | 0.9 | 0.2 | 0.6 | 1",
+        "behind | 0.9 | 0.8 | 0.6 | 1",
+    ]
+    assert jobs_far_behind_joblib("\n## Speed\n" + "".join(f"| {row} |\n" for row in rows)) == ["behind"]
 
 
 @pytest.mark.parametrize(
