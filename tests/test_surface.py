@@ -141,7 +141,7 @@ assert_type(run.result(flow.map(f, [1])[0]), str)
 
 @pytest.mark.slow
 @pytest.mark.smoke
-def test_type_checkers_know_what_a_cluster_takes_and_is_and_what_its_runs_return(tmp_path):
+def test_type_checkers_know_what_a_cluster_takes_and_is_and_what_its_runs_return(tmp_path, monkeypatch):
     pytest.importorskip("mypy")
     program = tmp_path / "program.py"
     program.write_text(
@@ -151,7 +151,9 @@ def test_type_checkers_know_what_a_cluster_takes_and_is_and_what_its_runs_return
         "af.Cluster(masters='three')\n" + TYPED_RESULTS
     )
     # In the checkout, where `mypy` has kept what it knows of the package: without that, this takes a minute.
-    command = [sys.executable, "-m", "mypy", str(program)]
+    # mypy reuses that only if it is given the package again.
+    monkeypatch.setenv("MYPYPATH", str(tmp_path))
+    command = [sys.executable, "-m", "mypy", "--package", "agentflow", "--module", "program"]
     done = subprocess.run(
         command, capture_output=True, text=True, cwd=Path(af.__file__).parents[1], check=False, timeout=600
     )

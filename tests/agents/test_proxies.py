@@ -209,6 +209,8 @@ def test_only_its_own_process_can_give_an_agent_a_handler(call, me, place):
 
 
 @pytest.mark.filterwarnings("ignore:.*it uses an agent or the key-value store")
+# The first `reuse=` on the shared cluster has no record of files.
+@pytest.mark.filterwarnings("ignore:.* the earlier run has no record of them")
 @pytest.mark.parametrize("key", [{}, {"ignore": "store"}, {"version": 1}], ids=str)
 def test_a_call_that_reads_the_store_is_not_reused(cluster, store, key):
     def read():
