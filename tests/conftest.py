@@ -12,6 +12,8 @@ from leaks import watch
 
 pytest_plugins = [
     "suites",
+    "suite_parts",
+    "ci_cases",
     "isolation",
     "retries",
     "timeouts",

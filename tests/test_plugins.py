@@ -8,6 +8,8 @@ import subprocess
 import sys
 
 import pytest
+from cpu_budget import BUDGET, describe
+from suite_parts import PARTS
 from suites import ROOT, TESTS
 
 FAILS_ONCE = """
@@ -150,14 +152,14 @@ def test_a_file_does_not_get_the_path_variables_cells_and_modules_of_an_earlier_
 PASSES = "def test_b(): pass\ndef test_a(): pass\n"
 
 
-def run_suites(folder, files, *options):
+def run_suites(folder, files, *options, plugins=("suites", "xdist.plugin")):
     """Run pytest in a checkout with these test files and a copy of the `suites` plugin."""
     (folder / "tests/support").mkdir(parents=True, exist_ok=True)
     shutil.copy(TESTS / "support/suites.py", folder / "tests/support")
     for name, source in files.items():
         (folder / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
         (folder / "tests" / name).write_text(source)
-    return run_pytest(folder, "-rp", *options, plugins=("suites", "xdist.plugin"))
+    return run_pytest(folder, "-rp", *options, plugins=plugins)
 
 
 def passed(done):
@@ -273,6 +275,150 @@ def collected(*options):
 def test_the_two_scripts_together_run_every_test_of_the_project_once():
     selected = [test for options in selections_in("setup", "run", "release") for test in collected(*options)]
     assert sorted(selected) == sorted(collected())
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_the_parts_together_have_every_test_of_the_project_once():
+    selected = [test for part in PARTS for test in collected("--part", part)]
+    assert sorted(selected) == sorted(collected())
+
+
+FEW_PARTS = """
+import suite_parts
+
+for name in set(suite_parts.PARTS) - {"execution", "cache", "rest"}:
+    del suite_parts.PARTS[name]
+"""
+
+HANGS_AT_THE_EXIT = """
+import threading, suite_parts
+suite_parts.EXIT_SECS = 1
+def test(): threading.Thread(target=threading.Event().wait).start()
+"""
+
+NOTES_ITS_IMPORT = """
+import os
+with open("imports", "a") as file:
+    print(__file__.rpartition("tests/")[2], os.getpid(), file=file)
+def test(): pass
+"""
+
+
+def run_parts(folder, files, *options):
+    """Run three of the parts. Each costs the start of pytest, also if it has no tests."""
+    (folder / "conftest.py").write_text(FEW_PARTS)
+    plugins = ("suite_parts", "cpu_times", "retries", "rerunfailures")
+    return run_suites(folder, files, "--parts=2", *options, plugins=plugins)
+
+
+def test_each_file_is_imported_once_in_the_process_of_its_part_and_there_is_one_summary(tmp_path):
+    names = ["execution/test_a.py", "executors/test_b.py", "execution/cache/new/test_c.py", "new/test_d.py"]
+    done = run_parts(tmp_path, dict.fromkeys(names, NOTES_ITS_IMPORT), "--cpu-times")
+    assert sorted(passed(done)) == sorted(f"{name}::test" for name in names)
+    assert done.stdout.splitlines()[-1].startswith("4 passed in")
+    assert sorted(re.findall(r" s  tests/(\S+)", done.stdout)) == sorted(names)
+    imports = [line.split() for line in (tmp_path / "imports").read_text().splitlines()]
+    assert sorted(name for name, _ in imports) == sorted(names)
+    a, b, c, d = map(dict(imports).get, names)
+    assert a == b
+    assert len({b, c, d}) == 3
+
+
+@pytest.mark.ci_cases(2)
+@pytest.mark.parametrize(
+    ("source", "words"),
+    [
+        ("def test(): assert 1 + 1 == 3", "assert (1 + 1) == 3"),
+        (
+            "import os\ndef test_ends(): os._exit(3)",
+            "status 3 and 1 unfinished tests; its last report is of tests/test_bad.py::test_ends",
+        ),
+        (
+            "import pytest\ndef test_ends(): pytest.exit('', 0)\ndef test_lost(): pass",
+            "status 0 and 2 unfinished tests",
+        ),
+        ("import os\nos._exit(0)", "status 0 before it had collected its tests"),
+        (HANGS_AT_THE_EXIT, "Timeout (0:00:01)!"),
+        ("import not_installed", "No module named 'not_installed'"),
+    ],
+    ids=["failure", "crash", "early exit", "exit at the import", "hang at the exit", "no import"],
+)
+def test_a_part_that_fails_in_any_way_fails_the_run_and_the_others_go_on(tmp_path, source, words):
+    done = run_parts(tmp_path, {"test_bad.py": source, "execution/test_good.py": PASSES})
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert words in done.stdout
+    assert "--part rest failed" in done.stdout
+    assert "PASSED tests/execution/test_good.py::test_a" in done.stdout
+
+
+@pytest.mark.slow
+def test_the_retries_of_all_parts_count_together(tmp_path):
+    source = FAILS_ONCE.format(database="postgresql", count=2)
+    done = run_parts(tmp_path, {"test_a.py": source, "execution/test_b.py": source})
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "4 tests were retried, which fails the run" in done.stdout
+
+
+@pytest.mark.slow
+def test_parts_that_select_no_test_do_not_pass_and_paths_are_refused(tmp_path):
+    files = {"test_a.py": PASSES}
+    assert run_parts(tmp_path, files, "-k=nothing").returncode == pytest.ExitCode.NO_TESTS_COLLECTED
+    assert "leave it out to use a path" in run_parts(tmp_path, files, "tests/test_a.py").stderr
+
+
+SAMPLED = """
+import pytest
+
+@pytest.mark.ci_cases(3)
+@pytest.mark.parametrize("letter", "abc")
+@pytest.mark.parametrize("place", [pytest.param("ray", marks=pytest.mark.slow), "threads", "processes", "home"])
+def test(place, letter): pass
+"""
+
+
+def test_ci_has_the_most_varied_cases_and_all_others_are_slow(tmp_path):
+    def selected(marks):
+        done = run_suites(tmp_path, {"test_a.py": SAMPLED}, "-m", marks, plugins=("suites", "ci_cases"))
+        return [name.partition("::test")[2] for name in passed(done)]
+
+    assert selected("not slow") == ["[threads-a]", "[processes-b]", "[home-c]"]
+    assert len(selected("slow")) == 9
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "source",
+    [
+        SAMPLED.replace("(3)", "(0)"),
+        SAMPLED.replace("(3)", ""),
+        "import pytest\n@pytest.mark.ci_cases(1)\ndef test(): pass",
+    ],
+    ids=["zero", "no count", "no cases"],
+)
+def test_ci_cases_that_makes_no_sense_is_refused(tmp_path, source):
+    done = run_suites(tmp_path, {"test_a.py": source}, plugins=("suites", "ci_cases"))
+    assert "write ci_cases(3), or another count from 1, on a parametrized test" in done.stderr
+
+
+def test_the_budget_compares_the_cpu_times_that_the_clock_has_saved(tmp_path):
+    def run(script, *arguments):
+        command = [sys.executable, TESTS / "support" / script, *arguments]
+        return subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True).stdout
+
+    spin = "import time\nwhile time.process_time() < 0.1: pass"
+    run("cpu_clock.py", "--save", "standard", "spinning", sys.executable, "-Sc", spin)
+    standard_secs = float((tmp_path / "standard").read_text())
+    assert standard_secs >= 0.1
+    (tmp_path / "extended").write_text(str(2 * standard_secs))
+    assert f"2.0 times the CPU time of the standard suite; the budget is {BUDGET}" in run(
+        "cpu_budget.py", "standard", "extended"
+    )
+
+
+def test_only_a_multiple_above_the_budget_is_called_so():
+    assert "OVER" not in describe(standard_secs=100, extended_secs=100 * BUDGET)
+    assert "30 CPU seconds OVER THE BUDGET" in describe(standard_secs=100, extended_secs=100 * BUDGET + 30)
 
 
 COSTLY = """

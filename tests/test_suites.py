@@ -3,11 +3,12 @@
 from pathlib import Path
 
 from retries import OUTSIDE_FILES
+from suite_parts import PART_OF_FOLDER
 from suites import PURE, ROOT, SLOWEST, STANDARD, TESTS, suites_of
 
 
 def test_the_plugins_name_files_that_exist():
-    assert [name for name in OUTSIDE_FILES if not (ROOT / name).exists()] == []
+    assert [name for name in (*OUTSIDE_FILES, *PART_OF_FOLDER) if not (ROOT / name).exists()] == []
     assert [name for name in (*STANDARD, *SLOWEST, *PURE) if not (TESTS / name).exists()] == []
 
 

@@ -1,8 +1,9 @@
 """Measures the CPU time of a process and of everything that it starts.
 
-`python cpu_clock.py NAME COMMAND...` runs a command and prints its times. It needs only the standard library.
+`python cpu_clock.py [--save FILE] NAME COMMAND...` runs a command and prints its times. It needs only the standard library.
 """
 
+import argparse
 import ctypes
 import os
 import platform
@@ -11,6 +12,7 @@ import struct
 import subprocess
 import sys
 import time
+from pathlib import Path
 
 PERF_EVENT_OPEN = {("linux", "x86_64"): 298, ("linux", "aarch64"): 241}
 """The number of the system call, for which libc has no function."""
@@ -58,16 +60,24 @@ def open_task_clock():
     return descriptor if descriptor >= 0 else None
 
 
-def main(name, *command):
+def main():
+    parser = argparse.ArgumentParser()
+    parser.add_argument("--save", type=Path, help="also write the CPU seconds to this file")
+    parser.add_argument("name")
+    parser.add_argument("command", nargs=argparse.REMAINDER)
+    args = parser.parse_args()
     clock, start = CpuClock(), time.monotonic()
     # Ctrl-C reaches the command too. `subprocess.call` would kill it before it has cleaned up.
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, lambda number, frame: None)
-    status = subprocess.call(command)
+    status = subprocess.call(args.command)
     minutes = (time.monotonic() - start) / 60
-    print(f"-- {name} took {minutes:.1f} minutes, and {clock.describe(clock.lap())}")
+    cpu_secs = clock.lap()
+    print(f"-- {args.name} took {minutes:.1f} minutes, and {clock.describe(cpu_secs)}")
+    if args.save:
+        args.save.write_text(str(cpu_secs))
     return status
 
 
 if __name__ == "__main__":
-    sys.exit(main(*sys.argv[1:]))
+    sys.exit(main())
