@@ -27,6 +27,7 @@ run.cancel()
 run.wait()"""
 
 
+@pytest.mark.smoke
 def test_a_second_click_neither_acts_on_the_next_thing_nor_undoes_the_first(sheet):
     book = sheet(WAITING, height=900)
     book.run()

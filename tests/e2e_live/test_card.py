@@ -24,6 +24,7 @@ run.watch()
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize("theme", ["light", pytest.param("dark", marks=pytest.mark.long)])
 def test_a_card_shows_where_a_task_is_and_then_what_it_returned(sheet, pictures, theme, tmp_path):
     book = sheet(f"GATE = {str(tmp_path / 'gate')!r}", JOB, dark=theme == "dark")

@@ -22,6 +22,7 @@ FITS = "e => e.scrollWidth <= e.clientWidth && e.scrollHeight <= e.clientHeight"
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 @pytest.mark.parametrize("dark", [False, pytest.param(True, marks=pytest.mark.long)], ids=["light", "dark"])
 def test_a_graph_fits_lists_failures_first_and_shows_what_a_task_needs(sheet, pictures, dark):
     # The cell is as wide as beside the file browser in a window of 1,280 px.

@@ -35,6 +35,7 @@ def looks(chrome):
 
 
 @pytest.mark.slow
+@pytest.mark.smoke
 def test_pictures_fit_the_width_and_the_theme_of_their_page(looks):
     for motion in ("no-preference", "reduce"):
         assert all(each["box"] == each["drawn"] for each in looks(390, reduced_motion=motion)), "legible"

@@ -154,6 +154,7 @@ def signed(body):
     return {"X-Gitea-Signature": hmac.new(SECRET.encode(), body, "sha256").hexdigest()}
 
 
+@pytest.mark.smoke
 def test_a_push_runs_and_its_commit_gets_the_status(served, home):
     repository, _ = served
     commit = repository.push({"README.md": "more words"})
