@@ -78,11 +78,35 @@ def broken_links(path):
             yield link
 
 
+SMOKE_PAGES = {
+    ROOT / "README.md",
+    *(
+        GUIDE / f"{name}.md"
+        for name in (
+            "map",
+            "runs",
+            "workflows",
+            "executors",
+            "cache",
+            "cluster",
+            "queue",
+            "locks",
+            "simulator",
+            "nodes",
+        )
+    ),
+}
+"""`.ci/run` runs these, and `.ci/release slow` the others."""
+
+
 @pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.parametrize(
     "path",
-    [path for path in PAGES if fenced("python", PAGES[path])],
+    [
+        pytest.param(path, marks=pytest.mark.smoke if path in SMOKE_PAGES else ())
+        for path in PAGES
+        if fenced("python", PAGES[path])
+    ],
     ids=lambda path: path.relative_to(ROOT).as_posix(),
 )
 def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
@@ -105,6 +129,10 @@ def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
         path.write_text(page, encoding="utf-8")
     else:
         assert page == PAGES[path], "`pytest --rewrite` writes what the page prints"
+
+
+def test_the_pages_for_every_change_exist_and_have_examples():
+    assert [path for path in SMOKE_PAGES if not fenced("python", PAGES.get(path, ""))] == []
 
 
 def test_every_page_of_the_manual_is_found_from_its_first():

@@ -29,6 +29,7 @@ def talk(home):
     return a, b
 
 
+@pytest.mark.ci_cases(1)
 def test_every_stage_of_every_message_is_a_row(home, tmp_path):
     path = tmp_path / "audit.sqlite"
     listener = home.agent("listener")

@@ -96,6 +96,7 @@ def test_to_send_to_nobody_fails_at_once(home):
         a.send_to_agent(note())
 
 
+@pytest.mark.ci_cases(14)
 @pytest.mark.parametrize(
     ("message", "field"),
     [
@@ -213,6 +214,7 @@ def test_a_cell_that_runs_again_replaces_its_handler(home):
 # --- questions and answers --------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.parametrize("kind", ["async", "plain", "plain that returns a coroutine", "object"])
 def test_what_a_handler_returns_is_the_answer_whatever_kind_of_function_it_is(home, kind):
     a, b = home.agents("a", "b")
@@ -282,6 +284,7 @@ def test_to_ask_nobody_fails_at_once_and_for_sure(home):
     assert a.stats().pending_requests == 0
 
 
+@pytest.mark.ci_cases(2)
 def test_a_question_without_an_answer_times_out_and_the_late_answer_is_counted_and_reaches_nobody(home):
     a, b = home.agents("a", "b")
     gate = []
@@ -405,6 +408,7 @@ def test_an_announcement_is_taken_back_from_all_who_have_not_answered(home, hear
     assert quick.stats().dead_letters == {}
 
 
+@pytest.mark.ci_cases(1)
 def test_a_patient_request_waits_for_an_agent_to_come_and_for_room_in_its_mailbox(home):
     a = home.agent("a")
     asked = a.request("b", 1, timeout_ms=60_000, patient=True)
@@ -493,6 +497,7 @@ def test_a_handler_that_raises_answers_with_an_error_and_the_agent_goes_on(home)
     assert (b.stats().handled, b.stats().failed) == (1, 1)
 
 
+@pytest.mark.ci_cases(15)
 @pytest.mark.parametrize(
     "error", [ValueError, SystemExit, KeyboardInterrupt, asyncio.CancelledError, StopIteration]
 )
@@ -658,6 +663,7 @@ def test_a_ttl_may_be_any_number_or_a_duration(home, heard, ttl):
     assert seen[0].ttl == 90_000
 
 
+@pytest.mark.ci_cases(1)
 def test_the_budget_of_a_question_travels_with_it(home):
     """What a handler asks takes no longer than whoever waits for the handler."""
     a, b, c = home.agents("a", "b", "c")
@@ -766,6 +772,7 @@ def test_the_history_has_what_was_sent_and_received_and_is_bounded(home):
         a.get_history(-1)
 
 
+@pytest.mark.ci_cases(2)
 def test_dead_letters_are_kept_in_a_ring_and_all_of_them_are_counted(home):
     a, b = home.agents("a", "b")
     for number in range(1200):
@@ -843,6 +850,7 @@ def test_an_agent_shows_where_it_is_and_what_it_handles(home):
 # --- tables ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 def test_every_message_is_a_row_and_its_stages_are_an_audit(home):
     a, b = home.agents("a", "b")
     b.on("task_request")(lambda message: message.content)

@@ -44,6 +44,7 @@ def test_a_message_in_the_name_of_another_processes_agent_is_a_dead_letter(pair)
         assert [message.content for message in heard] == ["true"]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_process_cannot_take_over_a_name(group, pair):
     first, second, a, b = pair
     b.on("task_request")(lambda message: "b")

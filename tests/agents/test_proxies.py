@@ -80,6 +80,7 @@ def me(cluster, log):
         yield me
 
 
+@pytest.mark.ci_cases(1)
 def test_handles_arrive_as_arguments_globals_closures_attributes_and_methods(call, me, store):
     def use(agent, client):
         return agent.request("you", client.get("x"), SOON_MS).result()
@@ -92,12 +93,14 @@ def test_handles_arrive_as_arguments_globals_closures_attributes_and_methods(cal
     assert call(store.get, "x") == 7
 
 
+@pytest.mark.ci_cases(1)
 def test_a_returned_agent_is_the_agent_itself_and_serves_the_next_task(cluster, call, me):
     run = cluster.submit(lambda: me)
     assert run.result(timeout=SOON) is me
     assert call(lambda agent: agent.peers, run) == ("you",)
 
 
+@pytest.mark.ci_cases(1)
 def test_methods_give_the_values_and_errors_that_they_give_in_the_program(call, me, store):
     point = dataclasses.make_dataclass("Point", ["x"])
     uses = [
@@ -149,6 +152,7 @@ def test_messages_that_nothing_waits_for_arrive_in_order(call, me, log):
     until(lambda: log == list(range(100)))
 
 
+@pytest.mark.ci_cases(1)
 def test_each_thread_of_a_task_gets_its_own_replies(call, me, store):
     def echo(n):
         store.set(str(n), n)
@@ -208,6 +212,7 @@ def test_only_its_own_process_can_give_an_agent_a_handler(call, me, place):
             call(lambda: me.on(str))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.*it uses an agent or the key-value store")
 # The first `reuse=` on the shared cluster has no record of files.
 @pytest.mark.filterwarnings("ignore:.* the earlier run has no record of them")

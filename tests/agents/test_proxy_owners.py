@@ -135,6 +135,7 @@ def test_a_proxy_trusts_neither_another_listener_nor_its_tokens(reference):
                 assert "wrong token" in str(dialled.exception(SOON))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("keeps_folder", [False, True])
 def test_a_reference_works_again_after_a_cleaner_removed_the_listeners_files(reference, keeps_folder):
     folder = Path(reference.address.token_file).parent
@@ -200,6 +201,7 @@ def test_nothing_listens_for_threads_or_after_closing():
             use()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.*it uses an agent or the key-value store")
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_an_initializer_passes_an_agent_on_and_its_tasks_are_not_reused(executor):

@@ -51,6 +51,7 @@ def test_a_part_is_read_before_the_next_one_is_given(home):
     assert b.stats().handled == 1
 
 
+@pytest.mark.ci_cases(2)
 def test_all_parts_come_in_order_and_the_handler_does_not_run_far_ahead_of_the_reader(home, pair):
     a, _, counting = pair
     answer = a.stream("b", 1000, timeout_ms=60_000)
@@ -203,6 +204,7 @@ def test_a_handler_whose_reader_is_silent_does_not_wait_for_ever(sim):
     assert (counting.ended, b.stats().handling) == (1, 0)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("faults", [{"loss": 0.02}, {"duplicate": 0.3}, {"reorder": 0.05}])
 def test_on_a_bad_network_parts_are_missing_only_at_the_end_and_that_is_an_error(faults):
     ends = set()

@@ -21,6 +21,7 @@ from agentflow.core.control.plane import Plane
 from agentflow.core.control.rules import RULES
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("last_retries_everything", [False, True])
 @pytest.mark.parametrize("seed", range(4))
 def test_a_map_pauses_from_each_cancellation_to_its_retry(seed, last_retries_everything):

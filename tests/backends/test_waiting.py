@@ -44,6 +44,7 @@ def waited(cluster, run):
     return found
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "cause", "count"),
     [

@@ -289,6 +289,7 @@ def test_a_long_history_of_a_store_has_the_models_of_that_store():
     assert kept_by(of_store(1, 1500, is_causal=False)) == {"ryw", "mr"}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("converges", [True, False])
 def test_the_processes_of_a_long_history_may_be_listed_one_after_the_other(converges):
     history = of_store(2, 600, converges=converges)
@@ -297,6 +298,7 @@ def test_the_processes_of_a_long_history_may_be_listed_one_after_the_other(conve
     assert [outcome(listed, each) for each in WEAK] == [outcome(history, each) for each in WEAK]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("consistency", ["sequential", "causal", "writes-follow-reads"])
 def test_a_violation_that_spans_a_long_history_is_shown_by_its_own_operations(consistency):
     history = of_store(3, 3000, lag=0)

@@ -295,6 +295,7 @@ def test_bad_arguments_are_refused_at_once(call, message):
         call()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("second", "points", "violated"), [(2, 0, "read-your-writes"), (1, None, "")])
 def test_an_exercise_grades_by_a_consistency_unless_its_own_requests_repeat_a_value(second, points, violated):
     def scenario(node, seed):

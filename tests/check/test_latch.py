@@ -37,6 +37,7 @@ def scripted(script, **options):
     return af.eventually(**options)(lambda state: script[min(state["a"].at, len(script) - 1)] == "T")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.*true for a moment")
 @pytest.mark.parametrize("stays", [False, True])
 def test_simulations_and_rounds_follow_the_definition(stays):
@@ -49,6 +50,7 @@ def test_simulations_and_rounds_follow_the_definition(stays):
         assert bool(af.explore({"a": InRounds}, properties=[given], rounds=3)) is wanted, script
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("script", "stays"),
     [pytest.param("FTFF", False, marks=pytest.mark.slow), ("FTFF", True), ("TTFF", False), ("TFFT", True)],

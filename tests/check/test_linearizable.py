@@ -183,6 +183,7 @@ MIXES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("keys", [10, 1])
 @pytest.mark.parametrize("mix", MIXES)
 def test_fifty_clients_of_a_good_store_are_decided_in_about_one_step_an_operation(simulate, mix, keys):
@@ -195,6 +196,7 @@ def test_fifty_clients_of_a_good_store_are_decided_in_about_one_step_an_operatio
         assert is_order(order, KeyValue(initial=""))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("bug", ["stale", "lost", "twice"])
 @pytest.mark.parametrize("mix", ["appends", "all"])
 def test_fifty_clients_of_a_spoiled_store_are_refuted_at_once(simulate, mix, bug):
@@ -215,6 +217,7 @@ def test_a_spoiled_store_of_one_key_does_not_hang(simulate):
     assert verdict.facts["steps"] < 300_000
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("bug", "seed"), [(None, 1), (None, 2), ("lost", 1), ("stale", 3)])
 def test_clients_that_append_the_same_texts_again_are_judged_as_well(simulate, bug, seed):
     history, _ = simulate(seed, clients=50, keys=1, total=1500, mix=(47, 47, 6, 0), rounds=2, bug=bug)

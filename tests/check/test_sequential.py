@@ -122,6 +122,7 @@ def test_a_read_is_not_blamed_without_the_write_that_explains_it():
     assert verdict.anomalies.operations.tolist() == [[0, 3, 1]]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("text", [STALE, DEKKER, STALE * 1001], ids=["ok", "violated", "unknown"])
 def test_the_display_names_the_model_and_says_nothing_of_time(text):
     shown = check(events(text))._repr_mimebundle_()

@@ -207,6 +207,7 @@ def test_what_cannot_work_ends_with_two_and_the_reason(capsys, settings, said):
     assert said in out.err
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "words", [["demo", "--masters", "x"], ["demo", "--nope"], ["nope"], ["demo", "extra"]]
 )

@@ -59,6 +59,7 @@ def test_the_defaults_are_maelstroms_and_a_failed_run_is_the_last():
     assert latest_setup().items() >= expected.items()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("behaviour", "workload", "status", "text"),
     [
@@ -75,6 +76,7 @@ def test_the_exit_status_is_maelstroms_and_stricter_findings_are_notes(behaviour
     assert json.loads(Path("store/latest/results.json").read_text())["valid"] == (status == 0)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("words", "expected"),
     [
@@ -93,6 +95,7 @@ def test_an_option_with_a_typographic_dash_is_pointed_out():
     assert "type --nemesis" in maelstrom("--nodes n1 \N{EN DASH}-nemesis partition", "die-at-init").stderr
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     "words",
     [

@@ -63,6 +63,7 @@ def history(cluster, run):
     return cluster.read(lambda: list(cluster.plane().runs[run.id].history))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("source", [make, make_frame])
 def test_chains_that_work_in_place_run_in_batches(cluster, source):
     flow = af.Workflow("chains")
@@ -72,6 +73,7 @@ def test_chains_that_work_in_place_run_in_batches(cluster, source):
     assert any(row.batch for row in history(cluster, run))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("source", [make, make_frame])
 @pytest.mark.parametrize("keep", [False, None])
 def test_no_reader_sees_what_another_does_to_a_value(cluster, source, keep):
@@ -82,6 +84,7 @@ def test_no_reader_sees_what_another_does_to_a_value(cluster, source, keep):
     assert [run.result(each) for each in ends] == [sum(range(30)[i : i + 3]) for i in range(30)]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_value_that_is_kept_is_not_changed_by_its_only_reader(cluster):
     flow = af.Workflow("kept")
     sources = [flow.add(make, i) for i in range(30)]
@@ -98,6 +101,7 @@ def spoil_and_fail_once(array):
     return least
 
 
+@pytest.mark.ci_cases(1)
 def test_a_second_try_gets_the_input_as_it_was(cluster):
     flow = af.Workflow("retries")
     ends = [flow.add(spoil_and_fail_once, flow.add(make, i), retries=1) for i in range(20)]
@@ -112,6 +116,7 @@ def fail_at_20(array):
     return increment(array)
 
 
+@pytest.mark.ci_cases(1)
 def test_a_failure_in_a_batch_ends_only_its_chain_and_a_retry_gets_the_input_as_it_was(cluster):
     flow = af.Workflow("failing")
     ends = add_chains(flow, 30, step=fail_at_20)
@@ -126,6 +131,7 @@ def wait_at(item, slow, passed):
     return passed() if item == slow else item
 
 
+@pytest.mark.ci_cases(1)
 def test_the_tasks_behind_a_slow_one_in_its_batch_run_elsewhere(cluster, gate):
     run = cluster.map(wait_at, range(300), slow=100, passed=gate.passed)
     until(lambda: run.counts["COMPLETED"] == 299)

@@ -141,6 +141,7 @@ def test_a_process_that_dies_fails_its_own_task_alone(processes):
     assert "rerun" not in said, "called here, it would take the kernel along"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "make", [concurrent.futures.ThreadPoolExecutor, concurrent.futures.ProcessPoolExecutor]
 )

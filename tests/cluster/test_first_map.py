@@ -63,6 +63,7 @@ def test_they_end_with_their_worker_or_cluster_although_they_never_got_a_call(wo
     assert not workers()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("items", "options", "count"), [(8, {"executor": "threads"}, 0), (1, {}, 1)])
 def test_a_map_starts_no_process_that_it_cannot_use(workers, items, options, count):
     with two_processes() as cluster:

@@ -9,6 +9,7 @@ from agentflow.core.control.commands import KeyGet
 from agentflow.observe.status.message_labels import message_label
 
 
+@pytest.mark.ci_cases(1)
 def test_many_keys_are_written_and_read_back(everywhere):
     client = everywhere.client("many")
     values = {f"k{number}": [number, {"half": number / 2}] for number in range(1200)}

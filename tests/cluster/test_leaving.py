@@ -190,6 +190,7 @@ GIVING_UP = {
 }
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("give_up", GIVING_UP.values(), ids=GIVING_UP)
 def test_nothing_waits_for_a_run_that_the_program_has_given_up(give_up):
     with af.Cluster(1, 1) as cluster:
@@ -233,6 +234,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize(("diagnosis", "fault"), FAULTS.items(), ids=range(len(FAULTS)))
 def test_leaving_raises_the_diagnosis_of_a_run_that_cannot_finish(diagnosis, fault):
     with pytest.raises(af.TimedOut, match=diagnosis) as caught, af.Cluster(3, 2) as cluster:  # noqa: PT012

@@ -89,6 +89,7 @@ def test_a_run_that_fails_is_logged(fresh, caplog):
     assert "ValueError" in caplog.messages[0]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_time_has_one_run_however_many_programs_keep_the_schedule(anywhere, gate):
     flow = af.Workflow("nightly")
     flow.add(gate.passed)

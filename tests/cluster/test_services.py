@@ -76,6 +76,7 @@ async def meet(x, folder, count):
     return af.current_task().task, (os.getpid(), threading.get_ident())
 
 
+@pytest.mark.ci_cases(1)
 @capturing()
 def test_tasks_wait_together_in_their_slots_and_keep_their_own_identity_and_output(cluster, tmp_path):
     run = cluster.map(meet, range(12), folder=tmp_path, count=12, concurrency=6)
@@ -92,6 +93,7 @@ async def report(x, folder):
     await arrive(folder, x, 3)
 
 
+@pytest.mark.ci_cases(1)
 @only("threads", "processes")
 @capturing()
 def test_each_running_task_of_a_slot_shows_its_own_output_and_progress(cluster, tmp_path):
@@ -119,6 +121,7 @@ async def fate(x, folder):
     return x, af.current_task().number
 
 
+@pytest.mark.ci_cases(1)
 def test_a_task_that_fails_or_is_cancelled_disturbs_no_other_in_its_slot(cluster, tmp_path):
     runs = {
         x: cluster.submit(fate, x, tmp_path, concurrency=8, retries=1)
@@ -159,6 +162,7 @@ async def block(passed, folder):
     passed()
 
 
+@pytest.mark.ci_cases(1)
 @only("threads", "processes")
 def test_a_cancelled_task_that_blocks_its_loop_loses_the_slot(cluster, tmp_path, gate, monkeypatch):
     monkeypatch.setattr(shared_slots, "CLEANUP_SECS", 0.05)
@@ -257,6 +261,7 @@ def test_an_executor_that_cannot_share_a_slot_says_so(tmp_path):
 # --- max_running --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @only("threads", "processes", "home")
 def test_max_running_is_reached_by_coroutines_beyond_the_slots_and_not_exceeded(cluster, tmp_path):
     runs = [
@@ -302,6 +307,7 @@ def hold(folder, name):
     until((folder / "go").exists)
 
 
+@pytest.mark.ci_cases(2)
 @only("threads", "pool", "home")
 @pytest.mark.parametrize("timeout", [None, 0.05])
 def test_a_call_that_outlives_its_timeout_or_cancellation_counts_until_it_ends(cluster, tmp_path, timeout):
@@ -342,6 +348,7 @@ async def take_turns(x):
     return af.current_task().task
 
 
+@pytest.mark.ci_cases(1)
 @capturing()
 def test_an_object_that_belongs_to_a_loop_works_in_all_slots_and_runs(cluster):
     for options in ({}, {"concurrency": 2}, {"max_running": 3}, {}):
@@ -364,6 +371,7 @@ def test_async_tasks_that_block_until_another_has_begun_finish(cluster, has_glob
     assert ("has blocked the event loop" in caplog.text) == has_global
 
 
+@pytest.mark.ci_cases(1)
 @only("threads", "processes")
 def test_a_cancellation_reaches_a_call_on_the_common_loop(cluster, tmp_path):
     run = cluster.submit(fate, "hangs", tmp_path, max_running=1)
@@ -411,12 +419,14 @@ def test_the_service_refuses_calls_without_a_limit(cluster, port):
     assert 429 in cluster.map(get, range(30), port=port).result(timeout=SOON)
 
 
+@pytest.mark.ci_cases(1)
 def test_the_service_refuses_no_call_of_two_limited_runs(cluster, port):
     # The period is longer than the service's, because a busy machine delays some requests more than others.
     runs = [cluster.map(get, range(4), port=port, rate_limit="3/0.5s", chunksize=size) for size in (None, 4)]
     assert [run.result(timeout=SOON) for run in runs] == [[200] * 4] * 2
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("concurrency", [None, 2])
 def test_a_long_call_stops_counting_while_it_still_runs(cluster, tmp_path, concurrency):
     run = cluster.map(meet, range(2), folder=tmp_path, count=2, rate_limit="1/50ms", concurrency=concurrency)

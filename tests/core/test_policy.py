@@ -105,6 +105,7 @@ WORKERS = st.lists(
 )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("priorities", "steps"),
     [([TaskPriority.MEDIUM], [0.0, 0.0, 0.25, 5.0, 30.0]), (list(TaskPriority), [0.0])],

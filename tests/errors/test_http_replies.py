@@ -236,6 +236,7 @@ def with_task_group(url):
     asyncio.run(send())
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("status", [429, 503])
 @pytest.mark.parametrize(
     ("get", "has_headers"),
@@ -270,6 +271,7 @@ def test_the_errors_of_google_cloud_have_their_status_without_a_response():
     assert reply_of(exceptions.InvalidArgument("too long")) == (400, None, False)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("get", [with_urllib, with_requests, with_httpx, with_aiohttp, with_botocore])
 def test_a_refused_connection_is_an_outage(get):
     with socket.socket() as closed:

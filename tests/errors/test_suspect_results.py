@@ -47,6 +47,7 @@ with af.Cluster(masters=1, workers=1, cache=sys.argv[2]) as cluster:
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("action", ["ignore", "always"])
 def test_a_script_hears_once_of_mixed_results_whatever_its_blanket_filter(action, tmp_path):
     command = [sys.executable, "-c", PROGRAM, action, tmp_path]

@@ -81,6 +81,7 @@ def random_url(rng):
     return f"{start}/a" + (query and f"?{query}")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_each_url_in_a_text_is_masked_as_it_is_alone(seed):
     rng = random.Random(seed)
@@ -106,6 +107,7 @@ PIECES = [
 ]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_any_text_keeps_its_lines_and_is_only_replaced_by_masks(seed):
     rng = random.Random(seed)
@@ -123,6 +125,7 @@ def test_the_quick_test_misses_no_secret():
         assert may_have_secrets(text) or hide_secrets(part) == part, text
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "piece",
     [

@@ -65,6 +65,7 @@ def test_the_process_starts_it_before_the_program_has_read_the_previous_outcome(
     assert [ends[1].value] == [ends[2].value] == pair.runner.pids()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [1, 5_000_000], ids=["small", "larger than the pipe"])
 def test_it_is_withdrawn_at_once_and_the_process_serves_later_calls(pair, size):
     data = bytes(size)
@@ -91,6 +92,7 @@ def test_once_it_has_begun_it_can_only_be_killed(pair):
     assert isinstance(ends[2].error, TaskCancelled)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fault", ["crash", "kill", "leak"])
 def test_it_is_known_not_to_have_run_if_the_previous_call_ends_the_process(pair, fault):
     def leak():

@@ -23,6 +23,7 @@ def runner(request, runners):
     return runners(request.param)
 
 
+@pytest.mark.ci_cases(3)
 def test_a_call_ends_in_one_report_of_its_value(runner, ends):
     assert isinstance(runner, Runner)
     for key in range(20):
@@ -31,12 +32,14 @@ def test_a_call_ends_in_one_report_of_its_value(runner, ends):
     assert ends.queue.empty()
 
 
+@pytest.mark.ci_cases(3)
 def test_none_is_a_result(runner, ends):
     runner.start(1, lambda: None, ends)
     outcome = ends.outcome()
     assert (outcome.ok, outcome.value, outcome.error) == (True, None, None)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "error",
     [ValueError("no"), SystemExit(3), KeyboardInterrupt(), GeneratorExit(), StopIteration(1), MemoryError()],
@@ -54,6 +57,7 @@ def test_nothing_a_task_raises_ends_its_thread(runner, ends, error):
     assert ends.outcome().value == "alive"
 
 
+@pytest.mark.ci_cases(3)
 def test_a_coroutine_is_run_to_its_end(runner, ends):
     async def double(x):
         await asyncio.sleep(0)
@@ -98,6 +102,7 @@ def test_the_time_and_the_processor_time_of_the_call_are_told(runners, ends):
         assert 0.01 <= outcome.cpu_s <= outcome.finished - outcome.started + 0.01, kind
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("kind", ["threads", "pool", "processes"])
 def test_what_a_task_prints_is_kept_with_it(runners, ends, kind, capsys):
     runner = runners(kind)
@@ -116,6 +121,7 @@ def test_what_a_task_prints_is_kept_with_it(runners, ends, kind, capsys):
     assert capsys.readouterr() == ("", "")
 
 
+@pytest.mark.ci_cases(3)
 def test_a_closed_runner_takes_nothing(runner, ends):
     runner.start(1, lambda: 1, ends)
     ends.outcome()
@@ -259,6 +265,7 @@ def test_a_runner_without_slots_is_refused(runners, kind, slots):
         runners(kind, slots=slots)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", REAL)
 def test_work_may_be_started_from_a_report(runners, ends, kind):
     runner = runners(kind, slots=2)

@@ -52,6 +52,7 @@ def runner():
     assert made.close(60) == []
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("method", ["spawn", "fork", "forkserver"])
 @pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
 def test_a_task_has_pools_of_its_own(program, runner, ends, method):

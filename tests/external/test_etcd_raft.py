@@ -23,6 +23,7 @@ def run(directory: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("suite", ["quorum", "confchange", "interaction"])
 def test_etcds_own_data_finds_no_difference(suite):
     done = run(conformance_files(f"etcd_raft/{suite}"))
@@ -71,6 +72,7 @@ ok
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("term", "leader", "levels", "code"),
     [

@@ -5,19 +5,25 @@ import re
 import pytest
 
 SEEDS = {"threads": [68, 106, 111, 266, 1391], "processes": [400], "home": [463]}
+SMOKE_SEED = 68
 
 
-def arguments(on):
-    return "--maps", "--on", on, "--seeds", ",".join(map(str, SEEDS[on])), "--as", "script"
+def arguments(on, seeds):
+    return "--maps", "--on", on, "--seeds", ",".join(map(str, seeds)), "--as", "script"
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize("on", SEEDS)
-def test_each_item_of_a_long_map_behaves_as_if_it_ran_alone(campaign, on):
-    count = len(SEEDS[on])
-    assert campaign(*arguments(on), "--shrink", 0) == f"{count} of {count} programs passed\n"
+@pytest.mark.parametrize(
+    ("on", "seed"),
+    [
+        pytest.param(on, seed, marks=pytest.mark.smoke if seed == SMOKE_SEED else ())
+        for on, seeds in SEEDS.items()
+        for seed in seeds
+    ],
+)
+def test_each_item_of_a_long_map_behaves_as_if_it_ran_alone(campaign, on, seed):
+    assert campaign(*arguments(on, [seed]), "--shrink", 0) == "1 of 1 programs passed\n"
 
 
 @pytest.mark.long
@@ -31,6 +37,6 @@ def test_the_fixed_seeds_have_every_trait_fault_and_option(campaign):
     def features(source):
         return set(re.findall(r"trait == .*|\.\w+\(\)|reuse=\w+|\w+=|'\w+':", source))
 
-    fixed = "".join(campaign(*arguments(on), "--print") for on in SEEDS)
+    fixed = "".join(campaign(*arguments(on, seeds), "--print") for on, seeds in SEEDS.items())
     many = campaign("--maps", "--on", "processes", "--seeds", "0:100", "--print")
     assert features(many) - features(fixed) == set()

@@ -23,14 +23,13 @@ assert probes.trial.is_oracle or re.search('tp+t', ''.join('t' if pid == os.getp
 """
 
 
-@pytest.mark.smoke
 @needs_gil
 @pytest.mark.parametrize(
     ("arguments", "mode"),
     [
         ("--on auto --seeds 19", "ipython"),
         ("--on mixed --seeds 6", "script"),
-        ("--maps --on auto --seeds 42", "script"),
+        pytest.param("--maps --on auto --seeds 42", "script", marks=pytest.mark.smoke),
         ("--maps --on mixed --seeds 29", "script"),
     ],
 )

@@ -36,6 +36,7 @@ def test_a_ref_that_is_not_there_is_named(checkout, ref):
         read(checkout, ref)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("default", ["sha1", "sha256"])
 @pytest.mark.parametrize("object_format", ["sha1", "sha256"])
 def test_both_hash_functions_are_read_whichever_is_the_default(tmp_path, monkeypatch, object_format, default):
@@ -58,6 +59,7 @@ def test_errors_are_understood_whatever_the_users_language(checkout, monkeypatch
         read_commit(read_url(checkout.folder / "nowhere"), "main", **LIMITS)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["My Projects", "old: flows ", "a:b"])
 def test_a_folder_may_have_spaces_and_colons(tmp_path, monkeypatch, name):
     monkeypatch.chdir(tmp_path)
@@ -101,6 +103,7 @@ def test_no_hook_or_filter_runs_and_no_folder_stays(checkout, tmp_path, monkeypa
     assert not mark.exists()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("look_secs", [0.001, 30.0], ids=["while it comes", "when it is there"])
 def test_what_is_too_large_is_refused(checkout, monkeypatch, look_secs):
     monkeypatch.setattr(commits, "POLL_SECS", look_secs)

@@ -44,6 +44,7 @@ def test_a_file_that_ends_its_process_or_never_ends_does_not_hold_up_the_service
     assert hung == SubmissionResult(error="x.py gave no workflow within 0.5 s", is_final=True)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("in_place_of_submit", "error"),
     [

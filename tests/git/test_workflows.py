@@ -117,6 +117,7 @@ def test_a_workflow_that_one_changes_is_read_as_committed_the_next_time(checkout
     assert len(af.Workflow.from_git(checkout.folder, path="flows/etl.py")) == len(flow) - 1 == 3
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("text", "arguments", "said"),
     [

@@ -47,6 +47,7 @@ def cluster(cell, request):
     cell("cluster.close()")
 
 
+@pytest.mark.ci_cases(1)
 def test_a_failure_names_its_cell_and_quotes_its_line(cell, cluster):
     number = cell("def price(row):\n    return row['pirce']\nprint(len(In) - 1)\n\n")
     shown = cell("print(cluster.submit(price, {}).wait()._repr_mimebundle_())")
@@ -54,6 +55,7 @@ def test_a_failure_names_its_cell_and_quotes_its_line(cell, cluster):
     assert "return row[" in shown
 
 
+@pytest.mark.ci_cases(1)
 def test_a_traceback_shows_the_users_line_and_each_note_once(cell, cluster):
     cell("def load():\n    error = KeyError(7)\n    error.add_note('in file'.upper())\n    raise error")
     shown = cell("cluster.submit(load).result()")

@@ -398,6 +398,7 @@ print("both")
 """
 
 
+@pytest.mark.ci_cases(1)
 def test_a_fork_uses_the_lock_on_connections_of_its_own(url):
     done = subprocess.run(
         [sys.executable, "-c", FORKED, url], capture_output=True, text=True, check=False, timeout=60
@@ -416,6 +417,7 @@ print(held.token)
 """
 
 
+@pytest.mark.ci_cases(1)
 def test_a_program_that_ends_with_the_lock_held_gives_it_back(make, url, key, run):
     lock = make()
     done = subprocess.run(
@@ -445,6 +447,7 @@ def aged(server, run, eager):
     lock.shutdown()
 
 
+@pytest.mark.ci_cases(1)
 def test_it_survives_a_restart_of_the_server_within_its_ttl(server, aged, run, key, eager):
     lock, _ = aged
 
@@ -464,6 +467,7 @@ def test_it_survives_a_restart_of_the_server_within_its_ttl(server, aged, run, k
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_it_is_lost_in_time_when_the_server_stays_away_and_stays_lost(server, aged, run, key):
     lock, skip = aged
 

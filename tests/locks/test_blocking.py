@@ -167,6 +167,7 @@ def test_several_locks_are_taken_all_or_none(make, run, key):
         assert held == {}
 
 
+@pytest.mark.ci_cases(1)
 def test_holders_of_the_same_two_locks_never_wait_for_each_other(make, key):
     first, second = f"{key}-a", f"{key}-b"
     done = []

@@ -126,6 +126,7 @@ def test_times_are_utc_whatever_the_session_thinks(make, run, key):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_an_expired_lease_is_taken_over_with_a_larger_token(make, run, key, expire):
     async def main():
         first, second = make("w1"), make("w2")
@@ -198,6 +199,7 @@ def test_rows_are_blanked_and_keep_their_token(make, run, key, sql, engine):
     assert [tuple(row) for row in rows] == [(None, 1, None, None)]
 
 
+@pytest.mark.ci_cases(1)
 def test_cleanup_blanks_the_expired_and_only_those(make, run, key, sql, expire):
     async def main():
         short, long = make("w1"), make("w2")
@@ -217,6 +219,7 @@ def test_cleanup_blanks_the_expired_and_only_those(make, run, key, sql, expire):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_force_release_makes_the_old_token_stale(make, run, key, sql, engine):
     async def main():
         holder, operator, third = make("w1"), make("ops"), make("w3")
@@ -253,6 +256,7 @@ def test_a_waiter_gets_the_lock_when_it_is_released(make, run, key):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_a_waiter_gets_the_lock_when_the_lease_runs_out(make, run, key):
     async def main():
         first, second = make("w1", ttl=0.3), make("w2")
@@ -300,6 +304,7 @@ def test_a_waiter_gives_up_at_its_limit_and_names_the_holder(make, run, key, lat
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_a_cancelled_waiter_leaves_no_lock_behind(make, run, key):
     async def main():
         first, second = make("w1"), make("w2")
@@ -319,6 +324,7 @@ def test_a_cancelled_waiter_leaves_no_lock_behind(make, run, key):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_many_contenders_never_hold_it_together(make, run, key):
     inside, worst, turns = 0, 0, []
 
@@ -341,6 +347,7 @@ def test_many_contenders_never_hold_it_together(make, run, key):
     assert turns == list(range(1, 33)), "tokens are given in the order of the grants, none twice"
 
 
+@pytest.mark.ci_cases(1)
 def test_different_keys_do_not_wait_for_each_other(make, run, key):
     async def main():
         lock = make()
@@ -351,6 +358,7 @@ def test_different_keys_do_not_wait_for_each_other(make, run, key):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "names",
     [
@@ -392,6 +400,7 @@ def test_a_key_may_have_255_bytes_and_no_more(make, run):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_owners_are_shown_as_they_were_typed(make, run, key):
     async def main():
         for n, owner in enumerate(("w 1", "a/b/c", "Ünï 🔒", "x" * 190)):
@@ -437,6 +446,7 @@ def test_init_schema_may_be_called_again_and_keeps_the_locks(make, run, key):
     run(main())
 
 
+@pytest.mark.ci_cases(1)
 def test_the_table_has_the_promised_columns_and_indexes(make, url, sql):
     import sqlalchemy as sa
 
@@ -546,6 +556,7 @@ def until_in_line(key, sql, engine, monkeypatch):
     return wait
 
 
+@pytest.mark.ci_cases(1)
 def test_waiters_of_a_fair_lock_are_served_in_the_order_in_which_they_came(make, run, key, until_in_line):
     order = []
 
@@ -571,6 +582,7 @@ def test_waiters_of_a_fair_lock_are_served_in_the_order_in_which_they_came(make,
     assert order == list(range(6))
 
 
+@pytest.mark.ci_cases(1)
 def test_whoever_leaves_a_fair_line_does_not_hold_it_up(make, run, key, until_in_line):
     async def main():
         holder, quitter, patient = (make(name, fair=True) for name in ("holder", "quitter", "patient"))

@@ -114,6 +114,7 @@ def test_settings_that_cannot_work_are_refused(settings, tmp_path):
         DistributedLock(f"sqlite:///{tmp_path}/x.db", **settings)
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("metadata", [{1, 2}, object(), float("nan"), {"a": b"x"}, "\ud800", "x" * 70_000])
 def test_metadata_that_is_not_json_is_refused(make, run, key, metadata):
     async def main():
@@ -349,6 +350,7 @@ def test_the_longest_and_the_strangest_durations_work_on_every_engine(url, key, 
     run(main())
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.parametrize(
     "span", [timedelta(days=367), 1e300, 10**400, -1, "5", np.timedelta64("NaT", "us"), None]
 )

@@ -109,6 +109,7 @@ def test_a_fenced_file_takes_bytes_and_stores_no_token_for_what_it_cannot_write(
     assert model.token == 1
 
 
+@pytest.mark.ci_cases(2)
 def test_a_table_admits_in_the_callers_transaction(url, key):
     engine = sa.create_engine(url, poolclass=sa.pool.NullPool)
     fence = FencedTable(f"fence_{key.replace('-', '_')}")
@@ -149,6 +150,7 @@ def test_a_tables_name_is_no_place_for_sql():
         FencedTable("x; DROP TABLE y")
 
 
+@pytest.mark.ci_cases(1)
 def test_a_paused_holder_is_refused_once_its_successor_has_written(make, run, key):
     async def main():
         resource = FencedResource("nothing")

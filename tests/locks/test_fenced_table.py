@@ -57,6 +57,7 @@ def insist(work):
     raise AssertionError("the conflict does not end")
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("engine", "level"), [(name, level) for name in LEVELS for level in LEVELS[name]])
 def test_a_stale_holder_is_refused_whatever_its_transaction_has_read(engine, level, database, fence):
     with database.begin() as conn:
@@ -88,6 +89,7 @@ def test_the_same_holder_may_write_again_in_one_transaction_and_in_the_next(data
             fence.admit(conn, "orders", 5)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("first", "second"), [(1, 2), (2, 1)])
 def test_two_holders_who_are_the_first_to_write_are_put_in_order(engine, database, fence, first, second):
     """The second waits for the first one's transaction; the newer is admitted, the older refused."""
@@ -139,6 +141,7 @@ NAMES += [
 ]
 
 
+@pytest.mark.ci_cases(1)
 def test_names_are_compared_character_by_character(database, fence):
     with database.begin() as conn:
         for token, name in enumerate(NAMES, start=1):
@@ -147,6 +150,7 @@ def test_names_are_compared_character_by_character(database, fence):
         assert [fence.token(conn, name) for name in NAMES] == list(range(len(NAMES), 0, -1))
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("name", [None, 7, b"orders", "a\0b", "\ud800"])
 def test_what_is_no_name_is_refused_before_anything_is_sent(database, fence, name):
     with database.begin() as conn, pytest.raises(InvalidConfig, match="the name of a fenced resource"):
@@ -199,6 +203,7 @@ def admit_as_before(conn, table, name, token):
     return True
 
 
+@pytest.mark.ci_cases(1)
 def test_a_table_of_the_first_format_is_opened_whole_and_then_compares_exactly(database, old_fence):
     rows = {"orders": 7, "naïve": 3, "x" * 255: 9}
     with database.begin() as conn:
@@ -220,6 +225,7 @@ def test_a_table_of_the_first_format_is_opened_whole_and_then_compares_exactly(d
             old_fence.admit(conn, name, 1)
 
 
+@pytest.mark.ci_cases(1)
 def test_clients_of_both_formats_share_a_table(database, old_fence):
     for _ in range(2):  # before and after the migration
         with database.begin() as conn:

@@ -23,6 +23,7 @@ def format_1(engine, sql):
         sql(statement)
 
 
+@pytest.mark.ci_cases(1)
 def test_a_table_of_format_1_is_opened_whole(url, format_1):
     async def main():
         async with DistributedLock(url, owner="w2", timeout_secs=60, fair=True) as lock:

@@ -54,6 +54,7 @@ def test_a_silent_database_is_waited_for_once_and_again_after_it_has_answered(sl
     assert keys_after_a_wait(slow) == ["etl"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("scheme", ["postgresql", "mysql"])
 def test_no_reader_takes_a_database_that_was_never_up_for_an_empty_one(scheme):
     with socket.socket() as refusing:
@@ -69,6 +70,7 @@ def test_no_reader_takes_a_database_that_was_never_up_for_an_empty_one(scheme):
             assert LocksScene(cluster)._ask(cluster) == ("unknown: Disconnected", ())
 
 
+@pytest.mark.ci_cases(1)
 def test_during_an_outage_the_table_has_the_own_locks_and_those_last_read(server, key):
     other = DistributedLock(server.url, owner="other", ttl_secs=300, timeout_secs=60)
 

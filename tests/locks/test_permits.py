@@ -44,6 +44,7 @@ def test_other_locks_with_similar_names_take_no_place():
     assert len(free_permits("k", 2, "me", [lease(name) for name in names])) == 2
 
 
+@pytest.mark.ci_cases(1)
 def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
     lock, other = make("w1"), make("w2")
     with BlockingLock(lock, key, holders=2) as one, BlockingLock(other, key, holders=2) as two:
@@ -63,6 +64,7 @@ def test_as_many_may_hold_it_as_it_has_holders(make, run, key):
     assert run(awaited()) in (one.key, two.key)
 
 
+@pytest.mark.ci_cases(1)
 def test_who_stands_behind_others_hears_who_has_a_place_and_not_who_has_the_plain_lock(
     make, key, monkeypatch
 ):
@@ -77,6 +79,7 @@ def test_who_stands_behind_others_hears_who_has_a_place_and_not_who_has_the_plai
         first.finish(granted=False)
 
 
+@pytest.mark.ci_cases(1)
 def test_there_are_never_more_holders_than_places_and_all_get_their_turn(make, key):
     lock, at_work, most, done = make(), set(), [], []
     guard = threading.Lock()
@@ -100,6 +103,7 @@ def test_there_are_never_more_holders_than_places_and_all_get_their_turn(make, k
     assert max(most) <= 3
 
 
+@pytest.mark.ci_cases(1)
 def test_threads_may_share_one_object_as_they_share_a_semaphore(make, key):
     lock, tokens, together = make(), [], threading.Barrier(3)
     shared = BlockingLock(lock, key, holders=3, max_duration=60)
@@ -121,6 +125,7 @@ def test_threads_may_share_one_object_as_they_share_a_semaphore(make, key):
     assert [info for info in LockTable(lock).list_locks() if info.key.startswith(key)] == []
 
 
+@pytest.mark.ci_cases(1)
 def test_a_lock_that_is_kept_stays_taken_after_its_holder_has_left(make, run, key, expire):
     lock, other = make("w1"), make("w2", ttl=60)
     with BlockingLock(lock, key, keep_secs=600) as held:

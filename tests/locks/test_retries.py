@@ -245,6 +245,7 @@ def test_the_limit_of_a_wait_counts_while_the_database_is_away(tmp_path, monkeyp
 # --- real conflicts -----------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("level", ["serializable", "repeatable read", "read committed"])
 @pytest.mark.parametrize("kind", ["postgresql", "mariadb"])
 def test_every_isolation_level_is_coped_with(kind, level, servers, monkeypatch, run, key):
@@ -475,6 +476,7 @@ STATEMENTS = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("lost", STATEMENTS)
 def test_a_reply_lost_after_the_commit_changes_nothing_for_the_caller(cut, run, key, lost):
     async def main():
@@ -562,6 +564,7 @@ def test_the_order_of_assignments_in_mysqls_upsert_ends_with_the_expiry():
     assert order == sorted(order)
 
 
+@pytest.mark.ci_cases(1)
 def test_of_contenders_in_threads_and_loops_each_gets_its_turn(make, key):
     """Waiters in one process wake each other: hand-over does not wait for a poll."""
     locks = [make(f"w{n}", poll_secs=30) for n in range(4)]

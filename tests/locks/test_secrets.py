@@ -32,6 +32,7 @@ def text_of(error):
     return f"{error!r} {traceback.format_exception(error)} {text_of(error.__cause__ or error.__context__)}"
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "form",
     [

@@ -101,6 +101,7 @@ MODES = (
 )
 
 
+@pytest.mark.ci_cases(1)
 @maria
 @pytest.mark.parametrize("mode", MODES)
 def test_locks_work_in_every_sql_mode(servers, root, key, mode):
@@ -111,6 +112,7 @@ def test_locks_work_in_every_sql_mode(servers, root, key, mode):
 both_mysqls = pytest.mark.parametrize("engine", ["mariadb", pytest.param("mysql", marks=pytest.mark.slow)])
 
 
+@pytest.mark.ci_cases(2)
 @both_mysqls
 @pytest.mark.parametrize(
     ("name", "value"),
@@ -133,6 +135,7 @@ def test_locks_do_not_depend_on_the_defaults_of_mysql(servers, engine, root, key
         asyncio.run(three_terms(servers.get(engine).url, key))
 
 
+@pytest.mark.ci_cases(1)
 @both_mysqls
 @pytest.mark.parametrize(
     "statement",
@@ -184,6 +187,7 @@ def test_the_upsert_does_not_depend_on_the_order_of_assignments(servers, key, mo
     asyncio.run(three_terms(servers.get("mariadb").url, key))
 
 
+@pytest.mark.ci_cases(1)
 @maria
 @pytest.mark.parametrize("kind", ["STATEMENT", "MIXED", "ROW"])
 def test_locks_work_with_every_kind_of_binary_log(servers, root, key, kind):
@@ -192,6 +196,7 @@ def test_locks_work_with_every_kind_of_binary_log(servers, root, key, kind):
         asyncio.run(three_terms(servers.get("mariadb").url, key))
 
 
+@pytest.mark.ci_cases(1)
 @maria
 @pytest.mark.parametrize(
     ("flush", "sync", "told"),
@@ -267,6 +272,7 @@ def test_mysqls_default_login_names_its_package(monkeypatch):
 postgres = pytest.mark.parametrize("engine", ["postgresql"])
 
 
+@pytest.mark.ci_cases(1)
 @postgres
 @pytest.mark.parametrize("through", ["postgresql", "pgbouncer"])
 def test_locks_do_not_depend_on_the_defaults_of_postgresql(servers, root, key, through):
@@ -337,6 +343,7 @@ TURNED_AWAY = (
 LATER = ("sorry, too many clients already", "the database system is starting up")
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     "path", sorted(Path("/usr/share/locale").glob("*/LC_MESSAGES/postgres-*.mo")), ids=str
 )
@@ -354,6 +361,7 @@ def test_whom_a_server_turns_away_is_understood_in_its_language(path):
     assert not any(told(translated(said)) for said in LATER)
 
 
+@pytest.mark.ci_cases(1)
 @postgres
 @pytest.mark.parametrize("encoding", ["SQL_ASCII", "LATIN1", "UTF8"])
 def test_databases_of_every_encoding_hold_locks(servers, root, key, encoding):
@@ -401,6 +409,7 @@ servers_only = pytest.mark.parametrize("engine", ["postgresql", "mariadb"])
 TABLES = ("distributed_locks", "distributed_lock_waiters")
 
 
+@pytest.mark.ci_cases(1)
 @servers_only
 def test_who_may_not_create_tables_needs_no_right_to_where_they_are(servers, engine, root, limited, key):
     async def made():
@@ -415,6 +424,7 @@ def test_who_may_not_create_tables_needs_no_right_to_where_they_are(servers, eng
     asyncio.run(three_terms(limited, key))
 
 
+@pytest.mark.ci_cases(1)
 @servers_only
 def test_who_may_neither_create_nor_write_is_told_what_to_ask_for(servers, engine, root, limited):
     """In a schema without the tables, and then with tables that may only be read."""
@@ -440,6 +450,7 @@ def test_who_may_neither_create_nor_write_is_told_what_to_ask_for(servers, engin
     assert "grant the missing permissions" in str(error)
 
 
+@pytest.mark.ci_cases(1)
 @servers_only
 def test_a_database_in_which_nobody_may_write_says_so(engine, root, limited):
     if engine == "mariadb":
@@ -477,6 +488,7 @@ OTHERS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("table", OTHERS)
 def test_a_table_of_another_version_is_told_as_one(url, make, sql, table):
     make()

@@ -9,6 +9,7 @@ from agentflow.manifests.kubernetes import kubernetes_files
 from agentflow.manifests.plan import Plan
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("version", ["1.27", "1.34"])
 def test_kubernetes_schemas_accept_every_object(tmp_path, version):
     write_files(tmp_path, kubernetes_files(Plan()), copies={}, overwrite=False)

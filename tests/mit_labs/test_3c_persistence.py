@@ -66,6 +66,7 @@ def test_persist_3(lab):
     assert lab.commands() == [101, 102, 103, 104]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("unreliable", [False, True], ids=["figure_8", "figure_8_unreliable"])
 def test_figure_8(lab, unreliable):
     lab = lab(5)
@@ -96,6 +97,7 @@ def test_figure_8(lab, unreliable):
     lab.one(1000, 5)
 
 
+@pytest.mark.ci_cases(1)
 def test_unreliable_agree(lab):
     lab = lab(5, unreliable=True)
     for number in range(50):
@@ -108,6 +110,7 @@ def test_unreliable_agree(lab):
     assert {*range(50)} <= {*lab.commands()}
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("unreliable", [False, True], ids=["reliable_churn", "unreliable_churn"])
 def test_churn(lab, unreliable):
     lab = lab(5, unreliable=unreliable)

@@ -25,6 +25,7 @@ def test_snapshot_basic(lab):
     assert lab.log_bytes() < LIMIT
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("crash", "unreliable"),
     [(False, False), (False, True), (True, False), (True, True)],

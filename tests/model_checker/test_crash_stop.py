@@ -69,6 +69,7 @@ def three(node):
     return dict.fromkeys("abc", node)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("node", "given", "holds"),
     with_slow(VERDICTS, (Eager, agreement, True), (MajorityAck, uniform_agreement, True)),
@@ -81,6 +82,7 @@ def test_explore_gives_the_verdict_of_the_book(node, given, holds):
     assert holds or found.sim.check().is_violated
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("node", "given", "holds"), VERDICTS)
 def test_sweep_gives_the_verdict_of_the_book(node, given, holds):
     def scenario(seed):

@@ -229,6 +229,7 @@ def test_the_deliveries_of_a_twins_broadcast_in_a_round_share_a_line():
     assert str(found).splitlines()[2:4] == ["2-3. b, c receive 'x' from a", "4. 'x' from a to d is lost"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("padding", ["x" * 90, "x" * 10**5, list(range(2000))], ids=["long", "huge", "list"])
 def test_a_field_between_long_ones_is_shown_in_every_message_and_state(padding):
     class Keeps:

@@ -163,6 +163,7 @@ def seeds(count):
     return [*range(count), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(count, 100))]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", seeds(6))
 def test_asynchronous_engines_agree_with_the_enumeration(seed):
     rules = Rules(seed)
@@ -171,6 +172,7 @@ def test_asynchronous_engines_agree_with_the_enumeration(seed):
     assert swept(rules) or not holds
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", seeds(12))
 def test_rounds_agree_with_the_enumeration(seed):
     rules, rounds = Rules(seed), 1 + seed % 2

@@ -31,6 +31,7 @@ def is_long_by_the_clock(state):
     return is_long(state) and state.now >= 0
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("fifo", "never"), [(False, is_long), (True, is_long), (True, is_long_by_the_clock)])
 def test_a_walk_finds_a_violation_before_the_exhaustive_search_ends(monkeypatch, fifo, never):
     monkeypatch.setattr(explorer, "ROUNDS", ((0, 0, 0.1, 1, 0.3), (0, 0, 0.5, sys.maxsize, 0.9)))

@@ -129,6 +129,7 @@ def test_no_fault_of_a_search_loses_repeats_or_invents_a_notice(options):
     assert found, found
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fifo", [False, True])
 def test_both_engines_reach_every_order_of_notices_and_last_messages(fifo):
     expected = {order for count in range(5) for order in itertools.permutations("bcBC", count)}

@@ -48,6 +48,7 @@ def never_in_order(letters):
     return order
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fifo", [False, True])
 @pytest.mark.parametrize(("letters", "crash"), [("abc", 0), ("abcB", 1)])
 def test_an_exhaustive_search_tells_apart_all_orders_that_end_in_the_same_nodes(letters, crash, fifo):

@@ -23,6 +23,7 @@ def search(sent, got, node=Link, **options):
     )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("sent", "got", "faults", "marked"),
     [

@@ -33,6 +33,7 @@ def is_set(state):
     return bool(state["a"].value)
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize(
     ("function", "named"),
     [

@@ -438,6 +438,7 @@ def compare(seed):
         begin = {"start": found}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(9, 11))
 def test_two_stages_reach_the_states_of_a_slow_search_and_replay(seed):
     compare(seed)

@@ -28,6 +28,7 @@ def subsets(items):
 # --- the textbook's bounds ------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("f", [1, 2])
 def test_flood_set_is_proved_with_f_plus_1_rounds_and_broken_with_f(f):
     proof = flood_set.explore(crash=f, rounds=f + 1)
@@ -40,6 +41,7 @@ def test_flood_set_is_proved_with_f_plus_1_rounds_and_broken_with_f(f):
     assert found.explanation in str(found.sim.check().violations()[0])
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("traitor", "abcd")
 @pytest.mark.parametrize("order", ["attack", "retreat"])
 def test_oral_messages_are_proved_with_four_generals(traitor, order):
@@ -47,6 +49,7 @@ def test_oral_messages_are_proved_with_four_generals(traitor, order):
     assert oral_messages.explore(byzantine=[traitor], do=do).is_complete
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("algorithm", [oral_messages, bracha])
 def test_three_nodes_with_one_traitor_disagree_in_the_search_and_in_its_replay(algorithm):
     found = algorithm.without("n > 3f").explore(properties=[])
@@ -136,6 +139,7 @@ def final(state, rounds):
     return None
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("rounds", "crash", "byzantine"), [(3, 2, ""), (2, 0, "a"), (1, 1, "a")])
 @pytest.mark.parametrize("salt", [0, *(pytest.param(each, marks=pytest.mark.long) for each in range(1, 8))])
 def test_rounds_reach_exactly_the_enumerated_states_and_each_replays(salt, rounds, crash, byzantine):
@@ -428,6 +432,7 @@ class Surveyor:
         self.heard.update(inbox)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("rounds", [None, 1])
 @pytest.mark.parametrize(
     "topology", ["line", "star", {"a": {"b": 7}, "b": {"c": 2, "a": 7}, "c": {"d": 3}, "d": {"b": 5}}]

@@ -173,6 +173,7 @@ def generated_map(sim, rng):
     return sim.map(int, items, duration=rng.uniform(0.5, 2), retries=1, **rng.choice(OPTIONS))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fault", FAULTS)
 def test_the_views_of_a_simulation_agree_and_promise_nothing_during_a_fault(fault):
     rng = random.Random(fault)

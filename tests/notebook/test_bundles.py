@@ -123,6 +123,7 @@ def test_a_workflow_that_could_not_run_shows_itself():
     shown(af.Workflow("hole", tasks=[("a", ["ghost"])]))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("shape", ["layers", "chain", "wide"])
 def test_what_is_huge_shows_itself_soon_and_in_few_bytes(sim, shape):
     needs = {

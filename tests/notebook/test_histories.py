@@ -59,6 +59,7 @@ def register(*results):
     return [{"process": "a", "function": "write", "argument": 1, "invoked": 0, "returned": 1}, *reads]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("check", "headline"),
     [

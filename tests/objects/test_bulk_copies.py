@@ -126,6 +126,7 @@ def by_freezer(value):
     return lambda: freezer.thaw(frozen)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("save", [by_store, by_memo, by_snapshot, by_freezer])
 def test_every_copier_restores_a_value_after_all_its_parts_have_changed(save):
     for seed in range(30):
@@ -163,6 +164,7 @@ def test_a_result_is_unaffected_by_changes_through_a_part_that_its_task_kept(dep
     assert kept.lend() == records()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -246,6 +248,7 @@ def test_a_pause_of_the_collector_that_overlaps_the_end_of_another_leaves_it_ena
     assert gc.get_threshold()[0]
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("seed", range(20))
 def test_a_value_that_is_stored_alone_keeps_its_structure_and_shares_nothing_mutable(seed):
     value, group = [generated(seed), records()], ValueGroup()

@@ -148,6 +148,7 @@ def test_a_large_array_is_lent_from_its_file_and_may_be_written_to(store):
     assert np.array_equal(SharedFiles(store.folder).get(KEY)[0], array)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("make", [np.asfortranarray, np.transpose, lambda a: a[::2, ::3], lambda a: a[:0]])
 def test_an_array_of_any_layout_comes_back_equal(store, make):
     array = make(np.arange(3_000_000).reshape(1500, 2000))

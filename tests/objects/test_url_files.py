@@ -109,6 +109,7 @@ def through_outage(service, call):
         return result.result()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("kind", "how"),
     [(FileStore, "drop"), (RemoteFiles, "502 Bad Gateway")],
@@ -210,6 +211,7 @@ def test_a_run_outlasts_an_outage_and_can_be_retried_after_a_long_one(service, u
         assert run.result(timeout=PATIENCE) == ["a", "b", "c"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("error", "reported"), [(None, "StoreUnavailable"), (KeyError("x"), "KeyError")])
 def test_a_worker_reports_an_attempt_although_it_can_store_nothing(
     service, url, short_limit, error, reported

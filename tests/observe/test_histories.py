@@ -26,6 +26,7 @@ COUNTER = events(("add", 2, 2), ("read", None, 3))
 NEMESIS = {"type": "info", "process": "nemesis", "f": "start", "time": 5}
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     ("name", "model", "is_valid"),
     [
@@ -108,6 +109,7 @@ def test_keywords_may_keep_their_colons():
         assert af.check_history(given, "list-append").facts["anomalies"] == {"G2": 1}
 
 
+@pytest.mark.ci_cases(11)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("separator", ",;\t")
 def test_an_untidy_csv_file_and_its_table_get_the_same_verdict(model, separator, tmp_path):
@@ -254,6 +256,7 @@ def places(value):
         yield from places(value[key])
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("seeds", [150, pytest.param(5000, marks=pytest.mark.long)])
 def test_a_damaged_history_gets_a_verdict_or_a_refusal(model, seeds, tmp_path):

@@ -141,6 +141,7 @@ def test_the_calls_of_a_halved_row_add_up(sim):
     assert run.retry().wait().explain("picky[5]").startswith("'picky[5]' failed after 3 calls alone:")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fn", "why"),
     [

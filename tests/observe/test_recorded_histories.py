@@ -70,6 +70,7 @@ def operations_on_keys(rng: random.Random, functions: list[str], *, echoes: bool
     return sequential(*steps, ("read", answer if echoes else [key, None], "ok", answer)), is_wrong
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("functions", [["write"], ["write", "cas"]])
 @pytest.mark.parametrize("echoes", [False, True])
 def test_both_checkers_take_the_key_from_a_pair(functions: list[str], echoes: bool) -> None:

@@ -197,6 +197,7 @@ def test_a_value_that_contains_itself_can_be_encoded():
     assert canonical(loop) == canonical(loop)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("hash_seed", ["0", "99"])
 def test_the_digest_does_not_depend_on_the_process(hash_seed):
     program = (
@@ -238,6 +239,7 @@ MEGABYTE = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("kind", MEGABYTE)
 def test_a_payload_of_any_type_counts_towards_the_limit(kind):
     trace = Trace(10_000)

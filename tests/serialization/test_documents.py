@@ -119,6 +119,7 @@ QUERIES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize("kind", QUERIES)
 def test_what_a_query_returns_keeps_its_document_as_an_item_an_argument_and_a_result(cluster, kind):
@@ -206,6 +207,7 @@ def test_a_record_of_iterparse_may_be_cleared_after_its_submission(cluster, gate
     assert [run.result(timeout=SOON) for run in runs] == PRICES
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("parser", ["html.parser", "lxml", "html5lib"])
 def test_the_pickle_of_a_long_and_edited_page_has_the_same_tree(parser):
     pytest.importorskip(parser)
@@ -247,6 +249,7 @@ def test_they_share_neither_an_equal_page_nor_an_edited_one():
     assert round_trip(page.p)["class"] == "new"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("error")
 @pytest.mark.parametrize(
     "find",

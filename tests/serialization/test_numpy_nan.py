@@ -18,6 +18,7 @@ def are_numpy_nan(values):
     return [each is np.nan for each in values]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("dump", [dumps, plain_dumps])
 @pytest.mark.parametrize("seed", range(3))
 def test_only_numpy_nan_comes_back_as_itself_from_a_pickle_of_many_frames(dump, seed):

@@ -49,12 +49,26 @@ def described(said):
     return "\n".join([*lines, f"counts: {said['counts']}", f"evidence: {said['evidence']}"])
 
 
-@pytest.mark.smoke
 @pytest.mark.timeout(900)
-def test_a_cluster_keeps_its_promises():
+@pytest.mark.parametrize(
+    ("load", "faults"),
+    [
+        pytest.param(
+            "--seconds 4 --clients 1 --workers 2 --think 0.3",
+            "kill,cut,power",
+            id="few",
+            marks=pytest.mark.smoke,
+        ),
+        pytest.param(
+            "--seconds 10",
+            "kill,crash,pause,cut,delay,loss,disk,certificate,client,clock,power,wipe,restore",
+            id="many",
+        ),
+    ],
+)
+def test_a_cluster_keeps_its_promises(load, faults):
     """`wipe` changes the members too. Each of the other events, and the bucket, costs another start of a cluster."""
-    faults = "kill,crash,pause,cut,delay,loss,disk,certificate,client,clock,power,wipe,restore"
-    said = tried("--kind", "processes", "--seconds", 10, "--seed", 7, "--faults", faults, timeout=800)
+    said = tried("--kind", "processes", *load.split(), "--seed", 7, "--faults", faults, timeout=800)
     assert said["ok"], described(said)
 
 

@@ -81,6 +81,7 @@ def gated(folder):
     return task
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", CHANGES)
 def test_a_later_run_sees_a_change(one_process, kind, monkeypatch):
     statement, expression = CHANGES[kind]
@@ -96,6 +97,7 @@ def test_a_later_run_sees_a_change(one_process, kind, monkeypatch):
     assert call(one_process, expression=expression) == changed
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", SETTERS)
 def test_a_setting_has_the_value_of_the_program_or_task_that_changed_it_last(one_process, kind):
     template, values = SETTERS[kind]

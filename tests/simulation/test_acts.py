@@ -137,6 +137,7 @@ ACTS = (
 
 
 # The first `reuse=` has no record of files, and a `Step` reaches `af.Workflow`, which is not known to only compute.
+@pytest.mark.ci_cases(10)
 @pytest.mark.filterwarnings("ignore:.* the earlier run has no record of them")
 # A generated map may get another of the same length as a constant.
 @pytest.mark.filterwarnings("ignore:flow.map.*does not zip")

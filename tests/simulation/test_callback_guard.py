@@ -133,6 +133,7 @@ def compute(seconds):
         pass
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("make", "callback", "line"),
     [

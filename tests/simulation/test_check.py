@@ -14,6 +14,7 @@ from agentflow.core.raft import elections
 from agentflow.core.raft.log import RaftLog
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(6))
 def test_a_cluster_under_every_fault_keeps_its_promises(seed, busy):
     sim = busy(seed, until=8).run_for(14)

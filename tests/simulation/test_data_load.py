@@ -38,6 +38,7 @@ def test_every_run_ends_with_the_values_of_a_plain_loop():
     assert any(TaskKind.STREAMED_ITEM in run.kinds.values() for run in runs), "a map streamed"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore::agentflow.cluster.freeing.freed.FreedResult")
 @pytest.mark.parametrize("seed", [0, 4, 8, 9])
 def test_freed_values_are_those_of_a_plain_loop_whenever_they_are_read(seed, monkeypatch):

@@ -162,6 +162,7 @@ def test_what_a_sweep_measures_becomes_columns(processes):
     assert list(table.columns[:-2]) == COLUMNS
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("processes", [1, 2])
 @pytest.mark.parametrize(
     ("measured", "advice"),

@@ -85,6 +85,7 @@ def check_law(seed):
     assert [row for row in range(count) if results[row] != -row] == sorted(service.bad & set(range(count)))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(12))
 def test_halving_keeps_its_bound_and_a_retry_answers_every_good_row(seed):
     check_law(seed)
@@ -97,6 +98,7 @@ def test_that_holds_for_many_seeds(first):
         check_law(seed)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("slots", [1, 16])
 @pytest.mark.parametrize(("error", "most"), [(overloaded, 4 * 4), (unknown_error, 4 * 4 + 3 * STATED_BOUND)])
 def test_an_outage_after_a_success_costs_few_requests(slots, error, most):
@@ -105,6 +107,7 @@ def test_an_outage_after_a_success_costs_few_requests(slots, error, most):
     assert len(service.log) - 2 <= most
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("slots", [1, 8])
 @pytest.mark.parametrize(
     "block", [range(70), range(45, 150), range(130, 200)], ids=["head", "middle", "tail"]
@@ -128,6 +131,7 @@ def stream(service, count, slots, **options):
     return list(sim.imap(ask, range(count), duration=1, return_exceptions=True, **options))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("slots", [1, 4])
 @pytest.mark.parametrize("buffersize", [32, None])
 def test_the_runs_of_imap_share_the_bound(slots, buffersize):
@@ -136,6 +140,7 @@ def test_the_runs_of_imap_share_the_bound(slots, buffersize):
     assert len(service.log) <= 40 + STATED_BOUND + 40
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("slots", [1, 4])
 @pytest.mark.parametrize("bad_error", [ValueError, forbidden])
 def test_imap_loses_no_good_row_beside_scattered_bad_ones_or_a_block(slots, bad_error):

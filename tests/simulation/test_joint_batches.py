@@ -39,6 +39,7 @@ def check_under_faults(seed):
     assert not sim.check().is_violated
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_every_row_gets_its_own_result_under_faults(seed):
     check_under_faults(seed)

@@ -347,6 +347,7 @@ def test_the_script_of_a_rewound_run_is_the_way_it_took(elected):
     assert not af.diff(sim, played(sim))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "act",
     [

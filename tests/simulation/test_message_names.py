@@ -22,6 +22,7 @@ def held(sim):
     return set(sim.pending().query("held").type)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "of_masters", "of_textbook"),
     [

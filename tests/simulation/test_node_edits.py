@@ -115,6 +115,7 @@ UNREPEATABLE = {
 }
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("name", UNREPEATABLE)
 def test_check_and_sweep_refuse_what_a_replay_lacks(name):
     with pytest.raises(af.InvalidConfig, match=r"sim\.at"):
@@ -123,6 +124,7 @@ def test_check_and_sweep_refuse_what_a_replay_lacks(name):
         af.sweep(functools.partial(scenario, UNREPEATABLE[name], Ring), [0], properties=[one_token])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["assignment", "repaired silently", "method", "draws_late"])
 def test_the_grader_refuses_what_a_replay_lacks(name):
     with pytest.raises(af.InvalidConfig, match=r"for the teacher.*sim\.at"):
@@ -332,6 +334,7 @@ def graded_memoizer(scenario, claim):
     return Exercise(name="m", statement="", skeleton="class Memoizes: ...", tests=[test]).check(Memoizes)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("act", "restarts"),
     [

@@ -69,6 +69,7 @@ def test_a_limited_function_and_a_blocked_one_do_not_delay_each_other(sim):
     assert set(blocked.wait().frames.attempts().worker) == {one_at_a_time}
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("duration", [0.001, 0.3, 5.0])
 def test_throughput_is_close_to_the_limit_however_long_the_calls_take(sim, duration):
     run = sim.map(wait, range(210), rate_limit="10/s", concurrency=100, duration=duration).wait()
@@ -145,6 +146,7 @@ def check_under_faults(seed):
     sim.plane().check_invariants()
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("seed", range(6))
 def test_no_window_holds_more_starts_than_the_limit_under_faults(seed):
     check_under_faults(seed)

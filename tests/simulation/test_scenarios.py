@@ -8,6 +8,7 @@ from agentflow.labs.scenarios import SCENARIOS, disruptive_server, figure_8, sce
 SEEDS = range(1, 9)
 
 
+@pytest.mark.ci_cases(17)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario_comes_out_the_same_for_every_seed_and_breaks_no_promise(name, seed):
@@ -54,6 +55,7 @@ def test_what_a_majority_held_in_figure_8_is_overwritten_since_it_was_not_commit
     assert len(log) == 5
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_pre_vote_is_what_keeps_a_lonely_master_from_disturbing(seed):
     calm, loud = disruptive_server(seed), disruptive_server(seed, pre_vote=False)
@@ -73,6 +75,7 @@ def at_step(sim, words):
     return sim.as_of(next(step.time for step in sim.story if words in step.happened))
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_figure_8_blames_the_term_only_once_the_leader_has_counted_a_majority(seed):
     sim = figure_8(seed)

@@ -119,6 +119,7 @@ def test_a_stable_value_that_is_not_plain_data_is_refused_by_name(box, value):
     assert home.disk.load_stable() == {"fine": 1}
 
 
+@pytest.mark.ci_cases(1)
 @relaxed
 @given(data=st.data())
 def test_any_sequence_of_writes_leaves_what_the_slow_model_says(box, slow_disk, random_writes, data):

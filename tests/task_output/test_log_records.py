@@ -61,6 +61,7 @@ def log_much(day):
     print("printed")
 
 
+@pytest.mark.ci_cases(1)
 def test_records_reach_the_handlers_of_the_program_once(runner, ends, etl, monkeypatch):
     monkeypatch.setattr(logging.getLogger("other"), "propagate", False)
     monkeypatch.setattr(logging.getLogger("other"), "handlers", [])
@@ -99,6 +100,7 @@ def test_records_come_while_the_task_runs_and_before_it_is_killed(ends, etl):
     assert runner.close(60) == []
 
 
+@pytest.mark.ci_cases(1)
 def test_levels_are_those_of_the_moment(runner, ends, etl):
     logger = logging.getLogger("etl")
     for level, count in ((logging.ERROR, 1), (logging.DEBUG, 4)):
@@ -108,6 +110,7 @@ def test_levels_are_those_of_the_moment(runner, ends, etl):
         assert len(etl.records) == count
 
 
+@pytest.mark.ci_cases(1)
 def test_a_handler_that_a_task_adds_works_beside(runner, ends, etl, tmp_path):
     path = tmp_path / "task.log"
 
@@ -138,6 +141,7 @@ def test_what_a_thread_of_the_task_logs_and_prints_is_the_tasks(ends, etl):
     assert runner.close(60) == []
 
 
+@pytest.mark.ci_cases(1)
 def test_warnings_are_shown_as_the_program_shows_them(runner, ends, monkeypatch):
     def work(category):
         warnings.warn("look", category, stacklevel=1)
@@ -159,6 +163,7 @@ def test_warnings_are_shown_as_the_program_shows_them(runner, ends, monkeypatch)
         assert isinstance(ends.outcome().error, DeprecationWarning)
 
 
+@pytest.mark.ci_cases(1)
 def test_recorded_warnings_come_from_other_processes_too(runner, ends):
     with warnings.catch_warnings(record=True) as seen:
         warnings.simplefilter("always")

@@ -61,6 +61,7 @@ SAVED = {
 }
 
 
+@pytest.mark.ci_cases(20)
 @pytest.mark.parametrize("read_as", [frame, reader, dicts])
 @pytest.mark.parametrize("saved", SAVED)
 def test_a_table_of_tasks_is_read_however_it_was_saved(saved, read_as):

@@ -42,6 +42,7 @@ def test_any_text_is_decoded_unchanged(text, saved):
     assert decode(data, "f", field="path") == text.lstrip("\ufeff")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32"])
 def test_a_large_file_of_every_character_is_decoded_unchanged(encoding):
     text = "".join(map(chr, [*range(1, 0xD800), 0, *range(0xE000, sys.maxunicode + 1)]))

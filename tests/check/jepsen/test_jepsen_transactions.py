@@ -120,6 +120,7 @@ def test_a_value_may_be_written_again_only_after_an_abort():
         af.check_history(serial([a("x", 1)], [a("x", 1)]), "list-append")
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("at", range(4))
 def test_a_store_passes_at_its_own_level_and_fails_at_the_next(model, at):
@@ -204,6 +205,7 @@ def reads_every_append(transactions):
     return all(value in read for _, f, _, value in steps if f == "append")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("seeds", [700, pytest.param(30_000, marks=pytest.mark.long)])
 def test_the_verdict_agrees_with_a_search_of_all_executions(model, seeds):
@@ -269,6 +271,7 @@ def has_weak_execution(transactions, model, is_dirty):
     return False
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("model", MODELS)
 @pytest.mark.parametrize("seeds", [200, pytest.param(4000, marks=pytest.mark.long)])
 def test_the_two_weakest_levels_agree_with_a_search_of_all_orders(model, seeds):

@@ -60,6 +60,7 @@ FORMS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("form", FORMS.values(), ids=list(FORMS))
 def test_only_new_rows_are_computed_at_any_size_and_position(book, cluster, form):
     form(cluster, book.restart(SOURCE)["shout"], list("abcdefg"), 3)
@@ -153,6 +154,7 @@ def test_none_is_stored_unless_it_is_all_that_the_call_returned(book, cluster, n
     assert book.calls() == repeated
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "changed", "repeated"),
     [

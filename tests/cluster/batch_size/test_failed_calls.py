@@ -18,6 +18,7 @@ def count_refusals(results):
     return sum(isinstance(each, ConnectionRefusedError) and TEXTS[-1] in str(each) for each in results)
 
 
+@pytest.mark.ci_cases(2)
 def test_every_row_and_every_reader_gets_the_whole_exception(everywhere):
     def unavailable(texts):  # a home cannot import this module
         raise ConnectionRefusedError(f"could not send {texts}")

@@ -37,11 +37,13 @@ def table():
     )
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("fn", [company, company_later])
 def test_all_batches_but_the_last_are_full_and_in_order(everywhere, fn):
     assert everywhere.map(fn, ITEMS, batch_size=4).result(timeout=SOON) == COMPANY
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("options", [{"max_running": 1}, {"rate_limit": "100/s"}, {"timeout": 60}], ids=str)
 @pytest.mark.parametrize("fn", [company, company_later])
 def test_options_that_prevent_other_batches_leave_these_full(anywhere, fn, options):
@@ -52,6 +54,7 @@ def test_a_lock_is_taken_once_for_each_call(fresh):
     assert fresh.map(company, ITEMS, batch_size=4, locks=["model"]).result(timeout=SOON) == COMPANY
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes", "own pool"])
 def test_each_executor_calls_it_on_lists(executor):
     with ThreadPoolExecutor(2) as pool, af.Cluster(executor=pool if " " in executor else executor) as cluster:
@@ -101,6 +104,7 @@ def test_two_runs_never_share_a_call(sim):
 # --- imap and workflows -------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("items", [lambda: ITEMS, lambda: iter(ITEMS), lambda: (item for item in ITEMS)])
 def test_imap_fills_its_batches(everywhere, items):
     assert list(everywhere.imap(company, items(), batch_size=4)) == COMPANY
@@ -111,6 +115,7 @@ def test_imap_fills_them_across_refills_of_its_buffer(live):
     assert list(sizes) == [3] * 99 + [1]
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("source", ["list", "task", "map"])
 def test_a_map_of_a_workflow_fills_its_batches(everywhere, source):
     flow = af.Workflow()
@@ -201,6 +206,7 @@ def takes_any(item, **settings):
     return settings.get("batch_size")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fn", [names_it, takes_any, functools.partial(names_it)])
 def test_a_function_that_accepts_the_keyword_gets_it_without_a_warning(sim, fn):
     flow = af.Workflow()

@@ -52,6 +52,7 @@ def test_the_row_of_an_array_owns_its_memory(sim):
     assert all(row.base is None or row.base.size == 3 for row in rows)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("kind", ["matrix", "array"])
 @pytest.mark.parametrize("layout", ["bsr", "coo", "csc", "csr", "dia", "dok", "lil"])
 def test_each_item_gets_its_row_of_any_sparse_format(sim, layout, kind):
@@ -116,6 +117,7 @@ def inverses(items):
     return [1 / item for item in items]
 
 
+@pytest.mark.ci_cases(2)
 def test_only_the_bad_rows_fail(everywhere):
     items = [0 if at in (5, 6, 40) else at + 1 for at in range(50)]
     run = everywhere.map(

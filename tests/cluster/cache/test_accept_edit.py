@@ -90,6 +90,7 @@ JOBS = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("job", JOBS)
 def test_no_call_is_repeated_after_an_accepted_edit(book, cluster, job):
     name, run = JOBS[job]
@@ -101,6 +102,7 @@ def test_no_call_is_repeated_after_an_accepted_edit(book, cluster, job):
     assert not book.calls()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "pick",
     [lambda n: n["Bot"](), lambda n: n["Bot"]().reply, lambda n: functools.partial(n["Bot"]().reply)],
@@ -221,6 +223,7 @@ def test_a_closures_value_and_a_default_can_be_accepted(book, cluster):
     assert len(cached_tasks(cluster.apply(names["late"], TABLE.text))) == 3
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
 @pytest.mark.parametrize("factory", ["make", "Bot"])
 def test_each_variant_of_a_function_gets_its_own_results(book, cluster, factory, order):

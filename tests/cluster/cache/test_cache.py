@@ -69,6 +69,7 @@ CHAIN = """
 # --- edits ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("edit", "task", "reason", "calls"),
     [
@@ -160,6 +161,7 @@ def _after_equal_calls(cluster):
     return cluster.submit(flow).result(timeout=SOON)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("draw", [_in_a_stream, _in_an_executor, _after_equal_calls])
 def test_equal_calls_of_one_job_stay_separate_results(cluster, draw):
     first = draw(cluster)
@@ -338,6 +340,7 @@ FILES = """
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_files_count_by_their_contents(book, run_all, why, size, monkeypatch):
     monkeypatch.setattr("agentflow.execution.file_facts.facts.HASH_BYTES_PER_SEC", 0)  # never time to spare
@@ -396,6 +399,7 @@ def test_a_run_from_the_cache_is_an_ordinary_run(book, cluster):
     assert book.calls() == ["1"]
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize(
     "edit",
     [
@@ -557,6 +561,7 @@ def test_the_cache_agrees_with_computing_again_under_random_edits(book, cluster,
         assert set(named[forecast.certain]) <= computed <= set(named)
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize(
     ("expression", "reads_all"),
     [

@@ -18,6 +18,7 @@ from agentflow.notebook.pictures.runs.run import run_svg
 from agentflow.observe.status import run_status
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_the_repr_and_the_picture_give_the_number_and_ages_of_cached_results(
     tmp_path, monkeypatch, is_dynamic

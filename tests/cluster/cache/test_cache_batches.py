@@ -28,6 +28,7 @@ def cluster(request, book):
         yield made
 
 
+@pytest.mark.ci_cases(1)
 def test_items_are_written_in_batches_before_they_are_reported(book, cluster, monkeypatch):
     def count_writes(packs, records):
         writes.append(sum(bool(record.decode()[0].task) for record in records))
@@ -56,6 +57,7 @@ def test_items_are_written_in_batches_before_they_are_reported(book, cluster, mo
     assert (again.result(), len(cached_tasks(again))) == (expected, COUNT)
 
 
+@pytest.mark.ci_cases(1)
 def test_the_files_and_the_randomness_of_single_items_count(book, cluster):
     source = """
         import random
@@ -75,6 +77,7 @@ def test_the_files_and_the_randomness_of_single_items_count(book, cluster):
     ]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.* is not stored in the cache")
 @pytest.mark.parametrize(
     ("start", "change"), [("RATE = 1", "global RATE; RATE ="), ("RATE = [1]", "RATE[0] =")]
@@ -94,6 +97,7 @@ def test_a_change_that_a_later_call_of_the_batch_undoes_is_noticed(book, monkeyp
         assert cached_tasks(cluster.submit(scale, 301)) == []
 
 
+@pytest.mark.ci_cases(1)
 def test_a_batch_that_cannot_be_written_completes_with_one_warning(book, cluster, monkeypatch):
     def add_few(packs, records):
         if len(records) > 20:

@@ -71,6 +71,7 @@ def cluster(request, tmp_path, helpers):
         pool.shutdown()
 
 
+@pytest.mark.ci_cases(1)
 def test_only_what_an_edit_changes_is_computed_again(cluster, tmp_path, helpers, monkeypatch):
     book = Notebook(tmp_path)
 

@@ -119,11 +119,13 @@ def is_hit_after(book, cluster, first, second):
     return run.explain().cause == "cached"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("case", [*SAME_CODE, *OTHER_CODE])
 def test_a_result_is_found_exactly_if_the_code_is_the_same(book, cluster, case):
     assert is_hit_after(book, cluster, *(SAME_CODE | OTHER_CODE)[case]) == (case in SAME_CODE)
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("case", SAME_VALUES)
 def test_a_result_is_found_for_an_equal_argument(book, cluster, case):
     assert is_hit_after(book, cluster, *(f"x = {each}\nf = lambda x: len(x)" for each in SAME_VALUES[case]))

@@ -89,6 +89,7 @@ KEY = "4fT9xQ2mZp7LwB3nVc8K"
 NOON = datetime.datetime(2024, 1, 2, 12)
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.parametrize(
     ("value", "shown"),
     [

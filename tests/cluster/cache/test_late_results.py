@@ -129,6 +129,7 @@ def starts_a_program(row):
     return SERVICE.ask(row)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fn", "options"),
     [(ask, {}), (ask, {"max_running": 1}), (ask, {"locks": ["account"]}), (ask_in_coroutine, {})],
@@ -204,6 +205,7 @@ def test_the_rows_that_a_cancelled_batch_has_finished_are_stored(
     assert set(service.calls) == set(range(200)) - returned
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("fn", "options"),
     [

@@ -80,6 +80,7 @@ def test_a_result_follows_code_globals_and_files_through_an_inner_hit(tmp_path, 
     assert outcome(load="def load(shop): called('load'); return 7") == (14, ["features", "load"])
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     ("source", "edit"),
     [
@@ -144,6 +145,7 @@ def test_adding_the_decorator_keeps_the_results_of_tasks(book):
     assert (book.run(SHOPS)["features"](shop="north"), book.calls()) == (2, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_tasks_and_calls_share_their_results_and_a_task_follows_an_inner_hit(book, executor):
     names = book.run(SHOPS)
@@ -170,6 +172,7 @@ def test_tasks_and_calls_share_their_results_and_a_task_follows_an_inner_hit(boo
         }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 @pytest.mark.parametrize("options", [{}, {"chunksize": 2}])
 def test_it_caches_inside_the_tasks_of_a_cluster_without_a_cache(book, executor, options):
@@ -294,6 +297,7 @@ def use(): return int(Path(FOLDER, inner()).read_text())
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("is_hit", [False, True])
 @pytest.mark.parametrize("source", INNER.values(), ids=INNER)
 def test_an_outer_call_follows_the_files_of_an_inner_one(book, source, is_hit):

@@ -48,6 +48,7 @@ def warnings_of(book, name, *, is_dynamic=False, executor="threads", **options):
     return [str(each.message) for each in caught]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "options", [{}, {"is_dynamic": True}, pytest.param({"executor": "processes"}, marks=pytest.mark.slow)]
 )
@@ -61,6 +62,7 @@ def test_a_chunk_of_nones_among_chunks_with_values_gets_the_warning(book, all_ar
     assert len(warnings_of(book, "locate", chunksize=2)) == 1
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{}, {"chunksize": 1}])
 @pytest.mark.parametrize("name", ["notify", "download"])
 def test_a_map_whose_calls_all_return_none_gets_no_warning(book, all_are_slow, name, options):

@@ -81,6 +81,7 @@ WAYS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("first", WAYS)
 def test_every_way_finds_what_any_other_has_stored(book, cluster, first):
     label = book.restart(SOURCE)["label"]
@@ -103,6 +104,7 @@ class Mode(enum.Enum):
     EXACT = 2
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "value",
     [

@@ -63,6 +63,7 @@ def test_a_column_may_have_the_name_of_an_option(sim, chunksize):
     assert (run.flow.tasks["own[0]"].timeout_secs, run.flow.tasks["own[0]"].cache) == (30, False)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("chunksize", [None, 2])
 def test_a_rate_limit_holds_for_a_function_that_takes_the_whole_row(sim, chunksize):
     began = sim.now
@@ -216,6 +217,7 @@ def test_the_table_agrees_with_dataframe_apply(rows, chunksize, kind):
         assert table[~is_good][list(expected)].isna().all(axis=None)
 
 
+@pytest.mark.ci_cases(2)
 @CHUNKS
 def test_a_failed_row_loses_no_other(everywhere, chunksize):
     def invert(n):
@@ -306,6 +308,7 @@ def test_the_table_does_not_advance_a_simulation_and_survives_closing(sim):
     assert run.table().error[0].startswith("Closed: ")
 
 
+@pytest.mark.ci_cases(1)
 @CHUNKS
 def test_another_program_gets_the_same_table(at_home, chunksize):
     rows = pd.DataFrame({"n": [1, 0], "kind": pd.Categorical(["a", "b"])}, pd.Index([7, 7], name="key"))
@@ -322,6 +325,7 @@ def test_a_column_that_cannot_be_pickled_is_named_at_a_home(at_home):
         at_home.apply(lambda n: n, {"n": [1], "guard": [threading.Lock()]})
 
 
+@pytest.mark.ci_cases(3)
 @CHUNKS
 @pytest.mark.parametrize("way", ["row", "columns", "series", "groups"])
 def test_a_cell_that_is_also_in_a_keyword_is_the_same_object_there(sim, way, chunksize):

@@ -85,6 +85,7 @@ def changed(row):
     return row
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "fn",
     [
@@ -114,6 +115,7 @@ def test_a_row_does_not_round_a_large_integer(sim):
     assert sim.apply(lambda row: int(row.id), {"id": [2**60 + 1], "x": [0.5]}).result() == [2**60 + 1]
 
 
+@pytest.mark.ci_cases(1)
 @CHUNKS
 def test_args_and_keywords_follow_the_row_the_value_or_the_group(sim, chunksize):
     options = {"args": (10,), "plus": 1, "chunksize": chunksize}
@@ -340,6 +342,7 @@ class Level(enum.IntEnum):
     LOW = 1
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "values", [[1, None], [2**60 + 1, 0.5], ["x", None], [Level.LOW], [af.File(__file__)]], ids=range(5)
 )

@@ -13,6 +13,7 @@ def cluster():
     return af.Simulation(masters=1, workers=1)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "values",
     [

@@ -37,6 +37,7 @@ def cut_off_leader(sim):
 # --- a majority that can lead -------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("later", [0.0, 0.001, 0.004])
 @pytest.mark.parametrize("change", ["remove", "remove a dead one", "remove the leader", "add", "replace two"])
 def test_when_a_change_has_returned_the_leader_may_die_with_its_last_words(change, later):
@@ -109,6 +110,7 @@ def test_of_two_masters_that_are_to_go_at_once_one_stays():
 # --- a majority that a change would take away --------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("masters", [3, 5])
 @pytest.mark.parametrize("fault", ["kill", "pause", "cut"])
 def test_a_master_that_the_others_need_for_a_majority_stays_until_they_do_not(fault, masters):

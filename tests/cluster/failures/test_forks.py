@@ -73,6 +73,7 @@ async def awaited(run):
     await run
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("use", USES)
 def test_a_child_that_uses_its_parents_cluster_is_told_where_that_lives(cluster, use):
     run = cluster.submit(int, group="nobody")

@@ -154,6 +154,7 @@ def test_a_killed_program_leaves_no_process_and_no_file(tmp_path):
     until(lambda: all(map(is_gone, children)) and not os.listdir(tmp_path))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("settings", [{"executor": "processes"}, {"memory_limit": 1000}])
 def test_closing_deletes_the_files_and_results_can_still_be_read(settings, tmp_path, monkeypatch):
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
@@ -176,6 +177,7 @@ def test_large_values_are_spilled_and_shared_where_no_file_can_be_mapped(monkeyp
         )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("count", [20, 200])
 def test_chains_keep_as_few_values_alive_however_many_there_are(count):
     alive, most = weakref.WeakSet(), 0

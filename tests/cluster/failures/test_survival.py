@@ -93,11 +93,12 @@ def simulate_many(seeds):
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
 @pytest.mark.timeout(1800)
-def test_a_thousand_killed_leaders_lose_nothing(request):
-    """In CI a spread of the seeds; all of them with --long."""
-    seeds = range(SEEDS) if request.config.getoption("--long") else range(0, SEEDS, 50)
+@pytest.mark.parametrize(
+    "step", [pytest.param(250, marks=pytest.mark.smoke), 50, pytest.param(1, marks=pytest.mark.long)]
+)
+def test_a_thousand_killed_leaders_lose_nothing(step):
+    seeds = range(0, SEEDS, step)
     processes = os.cpu_count() or 1
     parts = [list(seeds)[i::processes] for i in range(processes)]
     script = (
@@ -123,7 +124,7 @@ def test_a_thousand_killed_leaders_lose_nothing(request):
         judge(seed, outcome)
     digests = {seed: outcome["digest"] for seed, outcome in outcomes}
     # The same seed in this process, under another hash seed, gives the same trace.
-    assert simulate(50)["digest"] == digests[50]
+    assert simulate(250)["digest"] == digests[250]
 
 
 @pytest.mark.slow

@@ -42,6 +42,7 @@ def cancelled_map(sim):
     return run.wait()
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("read", [af.Run.result, list, lambda run: run.wait().result()])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_read_after_a_retry_has_timed_out_waits_for_its_outcome(sim, fault, read):
@@ -87,6 +88,7 @@ def test_a_run_whose_release_timed_out_is_gone_exactly_if_the_masters_forgot_it(
             run.result()
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("waits", [False, True])
 @pytest.mark.parametrize("fault", FAULTS)
 def test_a_submission_that_timed_out_is_listed_if_it_took_effect_and_can_be_repeated(sim, fault, waits):
@@ -99,6 +101,7 @@ def test_a_submission_that_timed_out_is_listed_if_it_took_effect_and_can_be_repe
     assert list(sim.runs) == list(sim.plane().runs) == ["run-1"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(12))
 def test_a_handle_agrees_with_the_masters_after_any_series_of_timeouts(seed):
     rng, sim = random.Random(seed), af.Simulation(masters=3, workers=1, seed=seed)

@@ -116,6 +116,7 @@ def test_a_reader_that_did_not_complete_keeps_its_inputs(sim, keep, error):
     assert attempts(run) == ["draw", "fit", "evaluate", "evaluate"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("keep", [None, False, ["fit"]])
 @pytest.mark.parametrize("fit", [total, fit_in_a_workflow])
 def test_a_retry_or_reuse_that_needs_a_freed_result_runs_its_readers_again_and_says_so(
@@ -224,6 +225,7 @@ def executions_in_a_workflow(*args):
     return inner
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore::agentflow.cluster.freeing.freed.FreedResult")
 @pytest.mark.parametrize("seed", range(30))
 def test_whatever_was_read_before_a_read_has_one_execution_of_each_task(sim, seed):

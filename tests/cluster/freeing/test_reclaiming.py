@@ -23,6 +23,7 @@ def cluster(monkeypatch):
         yield made
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_a_released_map_keeps_only_its_workflow_and_nothing_once_it_is_dropped(cluster, is_cancelled):
     gc.collect()

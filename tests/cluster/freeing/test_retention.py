@@ -76,6 +76,7 @@ def raise_from_cause():
         raise OSError("unreadable") from error
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "fail",
     [raise_with_document, raise_with_bytes, raise_with_argument, raise_from_same_document, raise_from_cause],
@@ -237,6 +238,7 @@ def fail_with_long_message(number):
     raise ValueError(f"{number} " * 500)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("fn", "items"),
     [(abs, range(200)), (print, ["x" * 10_000] * 5), (fail_with_long_message, range(20))],

@@ -118,6 +118,7 @@ def as_frame(data):
     return pd.DataFrame({"x": data[:2000], "day": days, "city": "a", "kind": pd.Categorical(data[:2000])})
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("wrap", "is_intact", "is_spilled"),
     [
@@ -137,6 +138,7 @@ def test_a_result_that_pickling_might_change_stays_in_memory(cluster, wrap, is_i
     assert bool(spilled(runs[0])) == is_spilled
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("limit", "keep"), [(None, None), ("auto", True), ("auto", ["load[0]"])])
 def test_what_the_user_chose_to_keep_in_memory_stays_there(limit, keep):
     with af.Cluster(masters=1, memory_limit=limit) as cluster:

@@ -150,6 +150,7 @@ def test_num_workers_is_not_ignored_silently(cluster):
         JOBS["delayed"]().compute(scheduler=cluster.as_dask(), num_workers=3)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("job", JOBS)
 def test_a_computation_that_is_built_again_comes_from_the_cache(job, tmp_path):
     for _ in range(2):
@@ -159,6 +160,7 @@ def test_a_computation_that_is_built_again_comes_from_the_cache(job, tmp_path):
     assert tasks.cached.all()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["csv", "parquet"])
 def test_an_edited_file_is_read_again(kind, tmp_path):
     path = str(tmp_path / f"sales.{kind}")

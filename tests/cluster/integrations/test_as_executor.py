@@ -26,6 +26,7 @@ def boom(value):
     raise ValueError(value)
 
 
+@pytest.mark.ci_cases(1)
 def test_futures_give_what_calls_return_and_raise_what_they_raise(anywhere):
     with anywhere.as_executor() as pool:
         futures = [pool.submit(pow, 2, exp=each) for each in range(4)]
@@ -42,6 +43,7 @@ def test_futures_give_what_calls_return_and_raise_what_they_raise(anywhere):
     assert anywhere.submit(int).result(timeout=SOON) == 0
 
 
+@pytest.mark.ci_cases(1)
 def test_a_graph_of_dask_runs_on_a_cluster(anywhere):
     double = dask.delayed(lambda x: 2 * x)
     with anywhere.as_executor() as pool:
@@ -146,6 +148,7 @@ def wait_for(path):
         time.sleep(0.005)
 
 
+@pytest.mark.ci_cases(1)
 def test_calls_that_wait_for_a_slot_are_not_running_and_can_be_cancelled(anywhere, tmp_path):
     anywhere.submit(int).wait(SOON)
     with anywhere.as_executor() as pool:
@@ -233,6 +236,7 @@ def test_a_call_that_failed_can_be_run_again_and_one_that_succeeded_says_why_not
         succeeded.rerun()
 
 
+@pytest.mark.ci_cases(1)
 def test_a_call_has_the_settings_of_the_moment_of_its_submission_however_long_it_waits(anywhere, tmp_path):
     def settings(*_):
         return decimal.getcontext().prec, np.geterr()["divide"], pd.get_option("display.max_rows")

@@ -46,6 +46,7 @@ def invert(x):
     return 1 / x
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("return_as", RETURN_AS)
 def test_calls_run_on_the_cluster(everywhere, return_as):
     def where(x, *, timeout):
@@ -91,6 +92,7 @@ def test_a_cluster_with_one_slot_still_gets_the_calls(processes):
         assert os.getpid() not in Parallel(n_jobs=-1)(delayed(os.getpid)() for _ in range(2))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("n_jobs", [2, 3, -3])
 def test_no_more_than_n_jobs_calls_run_at_once(sim, n_jobs):
     with sim.as_joblib(duration=1.0):
@@ -102,6 +104,7 @@ def test_no_more_than_n_jobs_calls_run_at_once(sim, n_jobs):
     assert at_once == (n_jobs if n_jobs > 0 else 6)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("batch_size", ["auto", 1, 7])
 @pytest.mark.parametrize("pre_dispatch", ["2*n_jobs", "all", 3])
 def test_results_do_not_depend_on_batches_and_runs(live, monkeypatch, batch_size, pre_dispatch):
@@ -246,6 +249,7 @@ def test_large_results_do_not_stay_in_the_store(sim):
 # --- Failures ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("return_as", RETURN_AS)
 def test_the_function_s_exception_reaches_the_caller_with_its_frame(everywhere, return_as):
     with everywhere.as_joblib(), pytest.raises(ZeroDivisionError) as raised:

@@ -37,6 +37,7 @@ def cluster(request):
         yield cluster
 
 
+@pytest.mark.ci_cases(1)
 def test_a_search_is_one_run_with_a_task_for_each_fit(cluster):
     before = len(cluster.runs)
     with cluster.as_joblib():
@@ -47,6 +48,7 @@ def test_a_search_is_one_run_with_a_task_for_each_fit(cluster):
     assert list(run.flow) == [f"_fit_and_score[{at}]" for at in range(9)]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_forest_is_fitted_on_the_cluster_and_predicts_in_the_caller(cluster):
     def predict():
         return RandomForestClassifier(4, random_state=0, n_jobs=2).fit(X, Y).predict_proba(X)
@@ -151,6 +153,7 @@ def test_a_killed_search_resumes_in_a_new_program(tmp_path):
     assert (book.restart(SEARCH)["scores"], book.calls()) == ([0.875, 1.0, 0.875, 0.75], list("3344"))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("edit", "fitted"),
     [

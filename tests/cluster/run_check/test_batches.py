@@ -54,6 +54,7 @@ def blames_batch(verdict):
     return True
 
 
+@pytest.mark.ci_cases(2)
 def test_a_pass_pays_once_for_each_row_of_its_sample(everywhere):
     verdict = everywhere.map(lengths, TEXTS, batch_size=32).check()
     assert verdict.facts == {"calls": 65, "repeated": 20, "different": [], "unknown": []}
@@ -61,6 +62,7 @@ def test_a_pass_pays_once_for_each_row_of_its_sample(everywhere):
     assert "more call" not in str(verdict)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fn", "items"),
     [(unmasked, TEXTS[:64]), (centred, range(64)), (in_order, range(64)), (quantized, range(1, 65))],
@@ -73,6 +75,7 @@ def test_an_answer_that_depends_on_the_batch_is_found_in_few_calls(sim, fn, item
     assert sim.map(fn, items, batch_size=af.Option(1)).check()
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("sample", [1, 20, None])
 @pytest.mark.parametrize(("count", "size"), [(2, 2), (2, 8), (3, 8), (4, 2), (5, 8), (12, 3)])
 def test_small_maps_and_samples_are_repeated_in_other_batches_too(sim, count, size, sample):
@@ -276,6 +279,7 @@ FORMS = {
 }
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("scale", [1, 50])
 @pytest.mark.parametrize("form", FORMS)
 def test_rounding_in_single_precision_is_allowed_in_any_form(sim, form, scale):
@@ -283,6 +287,7 @@ def test_rounding_in_single_precision_is_allowed_in_any_form(sim, form, scale):
     assert sim.map(lambda numbers: FORMS[form](scale * projected(numbers)), range(16), batch_size=16).check()
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("form", FORMS)
 def test_a_small_dependence_is_not_taken_for_rounding(sim, form):
     def shifted(numbers):

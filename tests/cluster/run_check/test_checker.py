@@ -63,6 +63,7 @@ def cell(source):
 # --- Sources ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 def test_a_pass_says_how_many_of_how_many_calls_were_repeated(everywhere):
     verdict = everywhere.map(first_week, YEARS).check()
     assert isinstance(verdict, af.check.Verdict)
@@ -133,6 +134,7 @@ def test_a_stale_cache_is_found_and_left_as_it_is_and_the_advice_mends_it(tmp_pa
         assert cluster.map(first_week, YEARS).check()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_a_stale_result_of_an_earlier_run_is_found(cluster, to_sunday, is_dynamic):
     def weeks(years):
@@ -160,6 +162,7 @@ def test_a_worker_of_a_home_is_named_also_to_a_program_that_attaches_the_run(at_
 # --- Kinds of work ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 def test_every_function_of_a_workflow_is_covered_with_its_actual_inputs(anywhere):
     flow = af.Workflow()
     numbers = flow.add(list, anywhere.submit(range, 100))
@@ -204,6 +207,7 @@ def test_a_returned_workflow_is_compared_and_so_are_its_tasks(cluster, to_sunday
     assert "result['abs[3]'].args[0]" in str(verdict)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_dynamic", [False, True])
 def test_the_reused_result_of_a_returned_workflow_is_no_difference(cluster, is_dynamic):
     observing(cluster)
@@ -260,6 +264,7 @@ SHARING = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.filterwarnings("ignore:.*copies")
 @pytest.mark.parametrize("submit", with_slow(SHARING.values(), SHARING["in processes"]), ids=SHARING)
 def test_calls_that_would_see_each_others_changes_to_an_argument_in_a_loop_differ(cluster, submit):
@@ -350,6 +355,7 @@ def draw(_):
     return random.random(), np.random.random()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "options", [{}, {"chunksize": 4}, pytest.param({"executor": "processes"}, marks=pytest.mark.slow)]
 )
@@ -469,6 +475,7 @@ def test_a_matplotlib_setting_that_has_changed_since_is_named(cluster):
     assert is_unknown(run.check(), "changed its Matplotlib settings")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_a_time_zone_or_a_locale_that_has_changed_since_is_named(cluster, executor):
     def look(_):
@@ -493,6 +500,7 @@ def read_text(path):
     return Path(path).read_text()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("times", [0, 1, 2], ids=["after reuse", "stored", "from the cache"])
 def test_a_file_that_has_changed_since_is_named(tmp_path, times):
     path = tmp_path / "input.txt"
@@ -521,6 +529,7 @@ def invert(number):
     return 1 / number
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{}, {"return_exceptions": True}, {"retries": 1}])
 def test_the_same_error_is_agreement_and_is_always_in_the_sample(anywhere, options):
     verdict = anywhere.map(invert, range(100), **options).check(4)

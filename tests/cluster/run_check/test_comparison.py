@@ -109,6 +109,7 @@ LEAVES = [
 ]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_a_number_at_any_depth_is_compared_as_it_is_alone(seed):
     rng = random.Random(seed)
@@ -293,6 +294,7 @@ def nested(depth):
     return value
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     "make",
     [
@@ -310,6 +312,7 @@ def test_what_is_not_understood_is_neither_the_same_nor_different(make):
 # --- Other libraries --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "model", ["linear_model.Ridge", "tree.DecisionTreeRegressor", "ensemble.RandomForestRegressor"]
 )
@@ -333,6 +336,7 @@ def test_sparse_matrices_are_compared_by_their_elements():
     assert place(sparse.coo_matrix([[1, 2]]), sparse.coo_matrix([[1, 3]])) == ("[0, 1]", 2, 3)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("library", "make"),
     [

@@ -68,6 +68,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("place", SHAPES)
 def test_a_timing_is_skipped_and_named_and_the_rest_is_judged(cluster, place):
     observing(cluster)
@@ -144,6 +145,7 @@ def test_a_difference_in_few_calls_may_be_chance_and_one_in_three_is_not(cluster
     assert check(3).is_violated
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [1, 5])
 def test_coins_that_agree_by_chance_give_no_verdict(cluster, chance, size):
     for _ in range(8):

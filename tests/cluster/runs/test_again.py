@@ -55,6 +55,7 @@ def chain(work):
 # --- retry ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 def test_a_retry_goes_on_where_the_run_failed(everywhere, flaky):
     run = everywhere.submit(chain(flaky)).wait()
     assert run.counts == {"COMPLETED": 1, "FAILED": 1, "SKIPPED": 1, "CANCELLED": 0, "unsettled": 0}
@@ -74,11 +75,13 @@ def test_a_retry_of_everything_computes_everything(anywhere, mended):
     assert list(run.as_completed(SOON)) == ["a", "b", "c"] * 2
 
 
+@pytest.mark.ci_cases(2)
 def test_a_retry_where_nothing_failed_is_nothing(everywhere):
     run = everywhere.submit(pow, 2, 3).wait()
     assert run.retry().done
 
 
+@pytest.mark.ci_cases(2)
 def test_a_retry_of_named_tasks_and_of_tasks_that_are_not_there(everywhere, mended):
     run = everywhere.submit(chain(mended)).wait()
     assert run.retry(tasks=["b"]).wait().result("b") == "ba"
@@ -87,6 +90,7 @@ def test_a_retry_of_named_tasks_and_of_tasks_that_are_not_there(everywhere, mend
         run.retry(tasks=["z"])
 
 
+@pytest.mark.ci_cases(2)
 def test_a_value_that_was_let_go_is_computed_again_and_stays(everywhere, mended):
     run = everywhere.submit(chain(mended), keep=False).wait()
     with pytest.raises(af.ObjectLost, match=r"run.retry\(tasks=\['a'\]\) computes it again"):
@@ -151,6 +155,7 @@ def test_the_items_of_a_late_map_see_what_is_missing(everywhere):
 # --- here, in this thread -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 def test_a_task_is_called_again_here_with_its_real_inputs(anywhere, flaky):
     run = anywhere.submit(chain(flaky)).wait(SOON)
     with pytest.raises(ValueError, match="not yet"):
@@ -174,6 +179,7 @@ def test_debugging_opens_where_it_was_raised(anywhere, monkeypatch, flaky):
     assert last.tb_frame.f_code.co_name == "__call__"
 
 
+@pytest.mark.ci_cases(2)
 def test_coroutines_and_items_of_a_late_map_are_called_here_too(everywhere):
     async def double(x):
         return 2 * x
@@ -197,6 +203,7 @@ def wide(sim, keep):
     return sim.submit(flow, keep=keep).wait()
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("keep", "values"),
     [(None, "abc"), (True, "abc"), (False, "c"), ("a", "ac"), (["b"], "bc"), ([], "c")],
@@ -291,6 +298,7 @@ def test_reuse_takes_over_what_did_not_change(sim):
     assert not sim.check().violations()
 
 
+@pytest.mark.ci_cases(1)
 def test_a_cell_run_again_makes_the_same_functions_and_other_arguments_other_tasks(everywhere):
     def flow(power):
         made = af.Workflow("cell")
@@ -463,6 +471,7 @@ def test_a_task_that_returns_a_workflow_is_worth_what_that_is(sim):
     assert len(sim._backend.calls.objects) == 0
 
 
+@pytest.mark.ci_cases(2)
 def test_a_workflow_with_several_ends_is_a_dict_and_one_with_none_is_none(everywhere):
     def grow(*names):
         flow = af.Workflow("ends")
@@ -506,6 +515,7 @@ def test_a_workflow_that_cannot_be_fails_the_task_that_returned_it(anywhere):
         run.result(timeout=SOON)
 
 
+@pytest.mark.ci_cases(1)
 def test_a_run_is_the_input_of_another_before_and_after_its_end(anywhere, gate):
     passed = gate.passed
     first = anywhere.submit(lambda: passed() and 20)
@@ -607,6 +617,7 @@ def test_what_a_function_reads_may_change_between_two_tries_to_submit_it(sim):
     assert sim.submit(work, idempotency_key="k") is first
 
 
+@pytest.mark.ci_cases(2)
 def test_one_task_is_named_without_a_list(everywhere):
     run = everywhere.submit(scaled, [1])
     run.wait()

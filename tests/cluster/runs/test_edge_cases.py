@@ -610,6 +610,7 @@ STEPS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("victim", ["leader", "worker"])
 @pytest.mark.parametrize(
     ("step", "nth"), [(step, nth) for step in STEPS for nth in (1, 7) if (step, nth) != ("accept", 7)]
@@ -659,6 +660,7 @@ def test_37_a_death_at_each_step_loses_nothing_and_doubles_nothing(step, victim,
     assert not sim.check().violations()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("after_ms", [1, 4, 8, 12, 17, 25])
 def test_37_a_leader_that_dies_while_a_run_is_cancelled_cancels_it_or_says_it_does_not_know(sim, after_ms):
     flow = af.Workflow("long")

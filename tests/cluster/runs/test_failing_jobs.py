@@ -26,6 +26,7 @@ def warnings_in(caplog):
     return [each for each in caplog.messages if "has not succeeded" in each]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "job",
     [

@@ -70,11 +70,13 @@ def cell(tmp_path_factory):
     manager.shutdown_kernel()
 
 
+@pytest.mark.ci_cases(1)
 @each_program
 def test_a_script_prints_the_same(program):
     assert script(source(program, CLUSTER)) == script(source(program, STANDARD))
 
 
+@pytest.mark.ci_cases(1)
 @each_program
 def test_a_cell_prints_the_same(program, cell):
     assert cell(source(program, CLUSTER)) == script(source(program, STANDARD))

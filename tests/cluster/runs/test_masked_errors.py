@@ -103,6 +103,7 @@ def shown_of(run, folder):
     return "\n".join([*files, repr(run), str(run._repr_mimebundle_()), str(run.explain())])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fetch", [with_requests, with_httpx, with_aiohttp, without_server])
 def test_a_failed_request_is_masked_except_in_the_functions_own_exception(cluster, site, fetch, tmp_path):
     run = cluster.map(fetch, [site], retries=1, retry_on=Exception).wait(SOON)
@@ -116,6 +117,7 @@ def test_a_failed_request_is_masked_except_in_the_functions_own_exception(cluste
         assert KEY in str(own)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{"chunksize": 2}, {"batch_size": 2}, {}], ids=str)
 def test_the_errors_of_rows_are_masked(cluster, options, tmp_path):
     run = cluster.apply(reject, pd.DataFrame({"town": ["oslo", "rome"]}), **options).wait(SOON)
@@ -150,6 +152,7 @@ def report_and_go_on():
         logging.getLogger("weather").exception("no reply to %s", {"api_key": KEY})
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_handler", [True, False])
 def test_a_tasks_output_is_masked_but_the_programs_handlers_get_the_whole_record(
     cluster, has_handler, caplog, monkeypatch, tmp_path

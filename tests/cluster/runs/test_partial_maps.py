@@ -115,20 +115,25 @@ plans = st.builds(
 )
 
 
-@settings(max_examples=150, deadline=None)
-@example(plan=Plan(["skip", "L"], stages=[("all_success", False)]), keep=None, seed=0)
-@given(plan=plans, keep=st.sampled_from([None, False]), seed=st.integers(0, 3))
-def test_both_kinds_of_map_agree_before_and_after_a_retry(plan, keep, seed):
-    def outcomes(*, is_dynamic):
+@pytest.mark.parametrize("examples", [15, pytest.param(150, marks=pytest.mark.slow)])
+def test_both_kinds_of_map_agree_before_and_after_a_retry(examples):
+    def outcomes(plan, keep, seed, *, is_dynamic):
         sim = af.Simulation(masters=1, workers=2, seed=seed)
         run = sim.submit(plan.flow(is_dynamic=is_dynamic), keep=keep)
         found = [outcome(run), outcome(run.retry()), outcome(run.retry(failed_only=False))]
         assert sim.check()
         return [each["report"] for each in found] if keep is False else found
 
-    assert outcomes(is_dynamic=True) == outcomes(is_dynamic=False)
+    @settings(max_examples=examples)
+    @example(plan=Plan(["skip", "L"], stages=[("all_success", False)]), keep=None, seed=0)
+    @given(plan=plans, keep=st.sampled_from([None, False]), seed=st.integers(0, 3))
+    def agree(plan, keep, seed):
+        assert outcomes(plan, keep, seed, is_dynamic=True) == outcomes(plan, keep, seed, is_dynamic=False)
+
+    agree()
 
 
+@pytest.mark.ci_cases(1)
 @BOTH
 @pytest.mark.parametrize(
     ("plan", "expected"),
@@ -172,6 +177,7 @@ def total(parts):
     return sum(part for part in parts if isinstance(part, int))
 
 
+@pytest.mark.ci_cases(1)
 @BOTH
 @pytest.mark.parametrize("returns_exceptions", [False, True])
 @pytest.mark.parametrize("memory", ["cache", "reuse"])
@@ -212,6 +218,7 @@ def test_reuse_recomputes_a_reader_after_a_retry_of_the_item_that_it_lacked(sim)
     assert sim.submit(flow, reuse=run).result() == ["a", "flaky"]
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("later", [["a"], ["bad"], ["a", "bad", "b", "c"], []])
 @pytest.mark.parametrize("keep", [None, False])
 def test_a_reader_follows_a_list_that_changes_in_a_retry(sim, later, keep):
@@ -251,6 +258,7 @@ def test_a_map_that_never_got_its_items_is_missing_as_a_whole(sim, returns_excep
             run.result(handle)
 
 
+@pytest.mark.ci_cases(1)
 @BOTH
 @pytest.mark.parametrize("chunksize", [None, 2])
 def test_the_program_reads_what_cluster_map_returns(sim, is_dynamic, chunksize):

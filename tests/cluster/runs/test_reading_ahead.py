@@ -55,6 +55,7 @@ def test_an_outage_of_the_store_raises_only_if_it_lasts_until_the_end(monkeypatc
     assert reader.read_small(range(3)) == [0, 1, 2]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fails_once", [False, True])
 def test_arrays_from_processes_are_read_while_the_last_call_runs(tmp_path, monkeypatch, fails_once):
     flag, reads, value_of = tmp_path / "read", [], RunManager.value_of

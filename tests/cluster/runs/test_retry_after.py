@@ -118,6 +118,7 @@ def wrong_key(row):
     raise PermissionError("401: the key is not valid")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("retries", [0, 2])
 @pytest.mark.parametrize("limit", [{}, {"max_running": 2}, {"rate_limit": "4/s"}])
 def test_a_run_that_is_refused_is_not_advised_to_make_more_calls(sim, limit, retries):

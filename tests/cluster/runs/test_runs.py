@@ -43,6 +43,7 @@ def diamond(middle=boom, when="all_success", **options):
 # --- waiting and results --------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 def test_a_result_is_named_by_id_by_handle_or_by_being_the_only_end(everywhere):
     flow = af.Workflow("names")
     one = flow.add(int, 1, id="one")
@@ -83,6 +84,7 @@ def test_an_empty_workflow_is_done_at_once(everywhere):
     assert everywhere.map(len, []).result() == []
 
 
+@pytest.mark.ci_cases(2)
 def test_handles_in_lists_tuples_dicts_and_sets_are_replaced_by_values(everywhere):
     flow = af.Workflow("nested")
     a, b = flow.add(int, 1, id="a"), flow.add(int, 2, id="b")
@@ -90,6 +92,7 @@ def test_handles_in_lists_tuples_dicts_and_sets_are_replaced_by_values(everywher
     assert everywhere.submit(flow).result(end) == ([1, (2,)], {"k": 1, 2: 3}, {1}, frozenset([2]))
 
 
+@pytest.mark.ci_cases(2)
 def test_map_gives_a_list_in_order_of_the_items(everywhere):
     run = everywhere.map(lambda x: x * x, range(20))
     assert run.result() == [x * x for x in range(20)]
@@ -370,6 +373,7 @@ def test_results_with_errors_raises_skips_or_returns_them(everywhere):
     ]
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("error", [SystemExit(3), KeyboardInterrupt(), GeneratorExit()])
 def test_whatever_a_task_raises_ends_the_task_and_nothing_else(everywhere, error):
     def leave():
@@ -398,6 +402,7 @@ def test_an_exception_that_cannot_be_shown_is_still_reported(everywhere):
         everywhere.submit(fail).result()
 
 
+@pytest.mark.ci_cases(1)
 def test_ten_megabytes_of_error_are_cut(everywhere):
     def fail():
         raise ValueError("x" * 10_000_000)
@@ -469,6 +474,7 @@ def test_a_retried_task_keeps_every_attempts_error(sim):
     assert [round(wait) for wait in waits] == [10, 20]
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize(
     ("retry_on", "tries"),
     [
@@ -695,6 +701,7 @@ def test_the_same_key_is_the_same_run(everywhere):
 # --- what tasks are given -------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("shape", [lambda frame: frame, lambda frame: [frame], lambda frame: {"df": frame}])
 def test_a_frame_changed_in_place_is_changed_for_that_task_alone(everywhere, shape):
     frame = pd.DataFrame({"a": [1, 2]})
@@ -768,6 +775,7 @@ def test_a_result_that_cannot_be_weighed_or_compared_is_still_a_result(everywher
     assert isinstance(everywhere.submit(Odd).result(), Odd)
 
 
+@pytest.mark.ci_cases(1)
 def test_of_tasks_that_wait_for_a_worker_the_most_urgent_goes_first(anywhere):
     flow = af.Workflow("levels")
     for priority in ("low", "urgent", "medium", "high"):

@@ -60,6 +60,7 @@ class Final(LookupError):
         raise TypeError("it is final")
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize(
     ("make", "attribute"),
     [

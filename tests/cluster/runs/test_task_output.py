@@ -51,6 +51,7 @@ WAITS = {
 }
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("way", WAITS)
 def test_every_way_of_waiting_shows_the_output_once(cluster, capsys, way):
     WAITS[way](cluster, print, range(3))

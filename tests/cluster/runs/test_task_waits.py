@@ -49,6 +49,7 @@ def through_an_argument(cluster, fn, depths, **limit):
     return cluster.submit(list, cluster.map(fn, depths, **limit)).result()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("limit", [1, 2])
 @pytest.mark.parametrize(
     "results", [of_a_map, of_each_task, as_completed, of_a_stream, through_another_task, through_an_argument]

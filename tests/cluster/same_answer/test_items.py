@@ -16,6 +16,7 @@ from polling import SOON
 import agentflow as af
 
 
+@pytest.mark.ci_cases(1)
 def test_each_call_changes_its_own_copy_of_an_argument(way):
     def add(name, names, settings, numbers, table):
         names.append(name)
@@ -35,6 +36,7 @@ def test_each_call_changes_its_own_copy_of_an_argument(way):
     assert got == [(["id", name], 1, 100_000, 2) for name in "abcd"]
 
 
+@pytest.mark.ci_cases(2)
 def test_each_call_changes_its_own_copy_of_a_large_array(way):
     def mark(at, numbers):
         numbers[at] += 10
@@ -92,6 +94,7 @@ def blocks():
         yield block
 
 
+@pytest.mark.ci_cases(2)
 def test_a_refilled_item_is_what_it_was_when_it_was_yielded(way):
     assert way.map(np.sum, blocks()) == [0, 2, 4, 6]
     run = way.cluster.map(np.multiply, blocks(), itertools.repeat(10), chunksize=way.chunksize)
@@ -103,6 +106,7 @@ def test_the_groups_of_groupby_have_their_items(way):
     assert way.map(lambda pair: "".join(pair[1]), groups) == ["aa", "b", "ccc"]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("buffersize", [None, 2])
 def test_an_executor_maps_as_the_cluster_does(way, buffersize):
     with way.cluster.as_executor() as pool:
@@ -120,6 +124,7 @@ def cluster(place):
         yield cluster
 
 
+@pytest.mark.ci_cases(1)
 def test_the_maps_of_a_workflow_get_each_item_as_it_was_yielded(cluster):
     class Windows:
         def __iter__(self):
@@ -138,6 +143,7 @@ def test_the_maps_of_a_workflow_get_each_item_as_it_was_yielded(cluster):
     assert cluster.submit(flow).result("both", timeout=SOON) == [[1, 2], ["1", "2"]]
 
 
+@pytest.mark.ci_cases(2)
 def test_subclasses_arrive_and_return_with_their_attributes(way):
     class Genome(array.array):
         pass
@@ -151,6 +157,7 @@ def test_subclasses_arrive_and_return_with_their_attributes(way):
     assert (type(first), first.fitness, list(first), type(second)) == (Genome, 3, [1.0], Scores)
 
 
+@pytest.mark.ci_cases(1)
 def test_a_relative_file_stays_the_file_that_was_found(cluster, tmp_path):
     for month in ("may", "june"):
         (tmp_path / month).mkdir()
@@ -181,6 +188,7 @@ def test_a_relative_file_stays_the_file_that_was_found(cluster, tmp_path):
         assert cluster.map(read, [file] * 2, chunksize=2).result(timeout=SOON) == [["june"]] * 2
 
 
+@pytest.mark.ci_cases(1)
 def test_a_missing_value_is_np_nan_in_globals_arguments_and_results(way):
     labels = {np.nan: "none"}
     items = [np.nan, float("nan")] * 20

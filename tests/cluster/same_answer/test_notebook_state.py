@@ -59,6 +59,7 @@ def with_vat(rate):
 """
 
 
+@pytest.mark.ci_cases(1)
 def test_results_leave_the_classes_of_the_notebook_as_they_are(way):
     notebook = cell(BILLS)
     Bill = notebook["Bill"]
@@ -83,6 +84,7 @@ def test_an_exception_leaves_its_class_as_it_is(place):
     assert raised.value.__cause__.unit() == notebook["TooHeavy"]().unit() == "kg"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("notes", [0, 100_000], ids=["small", "in a file"])
 def test_results_of_an_earlier_run_are_instances_of_the_class_as_it_is_now(place, notes):
     _, cluster = place
@@ -139,6 +141,7 @@ def read(mine, other):
     assert [first.result(timeout=SOON), second.result(timeout=SOON)] == [2 if kind == "threads" else 1, 2]
 
 
+@pytest.mark.ci_cases(1)
 def test_what_a_process_keeps_stays_an_instance_of_an_unchanged_class(place):
     _, cluster = place
     notebook = cell(
@@ -159,12 +162,14 @@ DRAWS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("source", with_slow(DRAWS.values(), DRAWS["distribution of SciPy"]), ids=DRAWS)
 def test_tasks_draw_different_numbers_from_a_global_generator(way, source):
     draw = cell(source)["draw"]
     assert len({*way.map(draw, [0] * 5), *way.map(draw, [0] * 5)}) == 10
 
 
+@pytest.mark.ci_cases(2)
 def test_a_global_generator_among_the_arguments_is_not_copied(way):
     assert len(set(way.map(lambda _, draw: draw(), ITEMS, draw=np.random.normal))) == len(ITEMS)
 
@@ -185,12 +190,14 @@ OWN_GENERATORS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("source", OWN_GENERATORS.values(), ids=OWN_GENERATORS)
 def test_tasks_draw_different_numbers_from_a_generator_of_their_function(way, source):
     draw = cell(source, rng=np.random.default_rng())["draw"]
     assert len({*way.map(draw, [0] * 5), *way.map(draw, [0] * 5)}) == 10
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("kind", [random.Random, np.random.default_rng, np.random.RandomState])
 def test_tasks_draw_different_numbers_from_a_generator_in_an_argument(way, kind):
     def draw(_, model):
@@ -201,6 +208,7 @@ def test_tasks_draw_different_numbers_from_a_generator_in_an_argument(way, kind)
     assert model["parts"][0].random() == kind(0).random()
 
 
+@pytest.mark.ci_cases(2)
 def test_tasks_that_seed_a_generator_again_get_the_numbers_of_a_loop(way):
     def draw(seed, rng):
         rng.seed(seed)
@@ -211,6 +219,7 @@ def test_tasks_that_seed_a_generator_again_get_the_numbers_of_a_loop(way):
     ]
 
 
+@pytest.mark.ci_cases(2)
 def test_task_seed_gives_the_same_numbers_everywhere(way):
     def draw(_):
         return random.random(), np.random.rand()
@@ -219,6 +228,7 @@ def test_task_seed_gives_the_same_numbers_everywhere(way):
     assert way.map(draw, ITEMS, task_seed=1) == expected
 
 
+@pytest.mark.ci_cases(2)
 def test_a_generator_for_each_task_gives_the_numbers_of_a_loop(way):
     def draw(rng):
         return rng.random()
@@ -237,6 +247,7 @@ LOOKUPS = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("lookup", LOOKUPS.values(), ids=LOOKUPS)
 def test_a_task_finds_the_globals_that_its_strings_name(way, lookup):
     source = f"def count(table):\n 'The word guard names a global too.'\n return {lookup}"
@@ -244,6 +255,7 @@ def test_a_task_finds_the_globals_that_its_strings_name(way, lookup):
     assert way.map(count, [pd.DataFrame({"amount": [1, 2, 3]})]) == [2]
 
 
+@pytest.mark.ci_cases(3)
 def test_a_global_that_only_an_argument_names_is_found_or_the_error_says_why_not(way):
     count = cell("def count(table, where): return len(table.query(where))", LEAST=1)["count"]
     run = way.submit(count, [pd.DataFrame({"amount": [1, 2, 3]})], where="amount > @LEAST").wait(SOON)
@@ -294,6 +306,7 @@ SETTINGS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("setting", "source"), SETTINGS.values(), ids=SETTINGS)
 def test_a_run_computes_with_the_settings_of_its_submission_and_the_next_run_does_not(way, setting, source):
     compute = cell(source)["compute"]
@@ -316,6 +329,7 @@ def test_settings_reach_a_task_with_a_lock_and_the_runs_of_a_schedule():
         assert [locked.result(timeout=SOON), schedule.submit(0.0).result(timeout=SOON)] == ["0.33"] * 2
 
 
+@pytest.mark.ci_cases(1)
 def test_settings_reach_coroutines_returned_workflows_and_reruns(place):
     async def awaited():
         return third()
@@ -351,6 +365,7 @@ def test_a_handler_that_cannot_be_pickled_does_not_stop_a_run(way):
     )
 
 
+@pytest.mark.ci_cases(2)
 def test_a_seed_does_not_stay_in_a_worker_process(place):
     def seed():
         random.seed(0)

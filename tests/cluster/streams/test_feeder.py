@@ -58,6 +58,7 @@ def kill_majority(cluster):
         cluster.kill(each)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("victims", ["leader", "worker", "leader and worker"])
 def test_a_job_survives_kills_while_its_calls_run(cluster, feed, victims):
     once = threading.Lock()
@@ -76,6 +77,7 @@ def test_a_job_survives_kills_while_its_calls_run(cluster, feed, victims):
     assert once.locked()
 
 
+@pytest.mark.ci_cases(1)
 def test_a_job_under_way_waits_for_a_leader_with_a_warning_and_makes_each_call_once(
     cluster, feed, monkeypatch, caplog
 ):
@@ -91,6 +93,7 @@ def test_a_job_under_way_waits_for_a_leader_with_a_warning_and_makes_each_call_o
         assert job.result(SOON) == sorted(called) == list(ITEMS)
 
 
+@pytest.mark.ci_cases(1)
 def test_a_batch_whose_reply_was_lost_does_not_run_twice(cluster, feed, monkeypatch):
     def lose_reply(submit):
         error = af.Unknown("no reply")

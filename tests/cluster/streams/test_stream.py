@@ -33,6 +33,7 @@ def test_the_buffer_size_is_a_positive_integer(live, size, error):
         live.imap(str, range(4), buffersize=size)
 
 
+@pytest.mark.ci_cases(1)
 def test_every_buffer_size_gives_the_results_in_order(everywhere):
     for size in (1, 2, 4, 8, None):
         assert list(everywhere.imap(str, range(4), buffersize=size)) == ["0", "1", "2", "3"]
@@ -44,6 +45,7 @@ def test_every_buffer_size_gives_the_results_in_order(everywhere):
         ]
 
 
+@pytest.mark.ci_cases(2)
 def test_the_iterables_may_be_endless_empty_or_absent(everywhere):
     assert take(everywhere.imap(str, itertools.count(), buffersize=2), 3) == ["0", "1", "2"]
     assert take(everywhere.imap(operator.add, itertools.count(), itertools.count(), buffersize=2), 3) == [
@@ -61,6 +63,7 @@ def test_a_full_buffer_is_submitted_at_once_and_nothing_more_is_read(live):
         assert next(numbers) == 2
 
 
+@pytest.mark.ci_cases(2)
 def test_an_error_is_raised_at_its_item_and_the_next_item_follows(everywhere):
     results = everywhere.imap(divmod, [5, 5, 5, 5], [2, 3, 0, 5], buffersize=2)
     assert take(results, 2) == [(2, 1), (1, 2)]
@@ -88,6 +91,7 @@ def test_the_iterator_keeps_no_result_that_it_has_delivered(live):
 # --- The source ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("size", [1, 5, 64])
 def test_the_source_is_never_more_than_the_buffer_ahead(everywhere, size):
     read = []
@@ -98,6 +102,7 @@ def test_the_source_is_never_more_than_the_buffer_ahead(everywhere, size):
             assert len(read) <= count + size
 
 
+@pytest.mark.ci_cases(1)
 def test_results_arrive_while_the_source_waits_for_them(anywhere):
     inbox = queue.SimpleQueue()
     results = anywhere.imap(abs, iter(inbox.get, None), buffersize=100)
@@ -197,6 +202,7 @@ def test_the_default_buffer_stays_small_for_a_slow_consumer(sim):
     assert next(numbers) <= 100 + 32
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("how", ["close", "break", "collect"])
 def test_stopping_cancels_the_remaining_calls_and_releases_their_runs(expendable, gate, how):
     before = set(expendable.runs)
@@ -278,6 +284,7 @@ def test_without_order_a_slow_call_delays_no_other(live):
     assert list(results) == [0]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [1, 3, None])
 def test_without_order_each_item_has_one_outcome_and_an_error_names_its_item(sim, size):
     results, found = sim.imap(lambda n: n * (n - 7) // (n - 7), range(20), ordered=False, buffersize=size), []

@@ -247,6 +247,7 @@ def test_odd_numbers_warn_of_nothing():
         af.Simulation(masters=5)
 
 
+@pytest.mark.ci_cases(7)
 @pytest.mark.parametrize(
     "settings",
     [

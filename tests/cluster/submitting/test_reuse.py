@@ -24,6 +24,7 @@ def computed(run):
     return list(run.wait(SOON).frames.attempts()["task"])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("rows", [pytest.param(3, marks=pytest.mark.slow), 1_200_000])
 def test_a_method_of_a_table_is_reused_for_an_equal_table_only(anywhere, rows):
     observing(anywhere)
@@ -60,6 +61,7 @@ def test_a_large_global_is_hashed_from_the_first_reuse_on(sim):
     assert computed(sim.submit(total, reuse=second)) == []
 
 
+@pytest.mark.ci_cases(1)
 def test_other_settings_of_a_library_are_a_reason_to_compute_again(anywhere):
     def third():
         return str(decimal.Decimal(1) / 3)
@@ -278,6 +280,7 @@ def check_dynamic_map(cluster, book):
     assert book.calls() == everything
 
 
+@pytest.mark.ci_cases(1)
 def test_a_dynamic_map_calls_its_function_only_for_new_items(anywhere, tmp_path):
     check_dynamic_map(anywhere, Notebook(tmp_path))
 

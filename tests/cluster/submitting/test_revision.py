@@ -43,6 +43,7 @@ def offered(caplog):
     return line
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("edited", FIXES)
 def test_a_retry_uses_the_new_definition_says_so_and_keeps_finished_results(anywhere, book, caplog, edited):
     for job in JOBS:
@@ -102,6 +103,7 @@ def test_retrying_a_returned_workflow_with_new_code_does_not_warn_of_the_cache(b
     assert not [each for each in recwarn if "cache" in str(each.message)]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_retry_finds_a_forgotten_import_and_has_the_submitted_arguments(anywhere, book):
     names, numbers = book.restart("def total(numbers): return math.fsum(numbers)"), [1, 2]
     run = anywhere.submit(names["total"], numbers).wait(SOON)
@@ -248,6 +250,7 @@ def test_a_retry_says_that_a_returned_workflow_is_not_built_again(sim, book):
     assert repr(run.retry().wait()).endswith("skipped; retried with the old definition of flow_over>")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_recomputed", [pytest.param(False, marks=pytest.mark.slow), True])
 def test_a_retry_counts_the_stale_inputs_from_earlier_maps(anywhere, book, caplog, is_recomputed):
     names = book.restart(BROKEN + "    def load(x): return x")

@@ -45,6 +45,7 @@ def reviews(first=0):
     return pd.DataFrame({"id": range(20), "text": [f"review {first + n}" for n in range(20)]})
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("chunksize", [None, 2])
 def test_new_columns_are_named_with_the_line_that_finds_the_results(book, cluster, caplog, chunksize):
     df, classify = reviews(), book.restart(SOURCE)["classify"]
@@ -107,6 +108,7 @@ def test_new_rows_among_old_ones_get_no_message(book, cluster, caplog):
     assert not said(caplog)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("chunksize", "reason"), [(None, "the index of the rows"), (2, "other chunks")])
 def test_the_rows_after_a_removed_one_are_reported(book, cluster, caplog, chunksize, reason):
     df = pd.DataFrame({"text": range(60)})
@@ -117,6 +119,7 @@ def test_the_rows_after_a_removed_one_are_reported(book, cluster, caplog, chunks
     assert [reason in each for each in said(caplog)] == [True]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "fn", ["ask", "bot.reply", "bot", "functools.partial(ask)", "lambda text: ask(text)"]
 )
@@ -229,6 +232,7 @@ def test_quick_rows_get_the_message_if_their_calls_are_slow(
     assert len(said(caplog)) == count
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("chunksize", [None, 2])
 @pytest.mark.parametrize("fn", [lambda a, b: a + b, lambda row: row.a + row.b], ids=["columns", "rows"])
 def test_seeded_rows_that_move_are_counted_once(cluster, caplog, fn, chunksize):

@@ -66,6 +66,7 @@ def test_a_handle_runs_its_task_and_the_dependencies_and_nothing_else(sim, task,
     assert flow.ends() == reports().ends()
 
 
+@pytest.mark.ci_cases(1)
 def test_a_subgraph_runs_on_every_kind_of_cluster_and_is_an_argument_of_other_runs(anywhere):
     run = anywhere.submit(reports()["weekly"], keep=True)
     assert anywhere.submit(str, run).result(timeout=SOON) == "12"

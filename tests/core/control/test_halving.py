@@ -106,6 +106,7 @@ def test_a_403_or_a_wrong_length_is_halved_if_another_batch_succeeds_before_or_a
     assert failed(run) == [bad]
 
 
+@pytest.mark.ci_cases(13)
 @pytest.mark.parametrize("count", [1, 2, 3, 4, 5, 8, 20])
 @pytest.mark.parametrize("size", [2, 3, 6, 16])
 def test_no_half_passes_because_the_function_always_returns_so_many_results(bench, size, count):
@@ -210,6 +211,7 @@ def test_rows_that_kill_their_workers_fail_after_a_bounded_number_of_deaths(benc
     assert deaths <= (8 if len(bad) == 1 else 2 + 2 * RULES.failed_halves)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("slots", [1, 32])
 def test_every_bad_row_stands_alone_even_if_all_batches_have_some(bench, slots):
     bench.workers(slots=slots)

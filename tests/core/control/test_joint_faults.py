@@ -250,6 +250,7 @@ def check_failures(run):
             assert not last[task].batch, f"{run.ids[task]} has failed in company"
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("seed", [*range(8), 115])
 def test_every_run_ends_and_only_rows_that_stand_alone_are_blamed(bench, seed):
     Story(bench, seed).play()

@@ -13,6 +13,7 @@ from agentflow.core.control.snapshot import save
 from agentflow.execution.submission.compile import compile_flow
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", range(10))
 def test_a_range_map_equals_a_sorted_dict_after_any_changes(seed):
     rng, pairs = random.Random(seed), [(RangeMap(), {}), (RangeMap(), {})]

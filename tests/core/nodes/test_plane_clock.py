@@ -155,6 +155,7 @@ def test_a_silent_worker_times_out_after_one_leader_has_waited_for_the_whole_tim
     assert home.run(run).history[0].state is AttemptState.TIMED_OUT
 
 
+@pytest.mark.ci_cases(6)
 @any_change
 @either_way
 @pytest.mark.parametrize("settlement", [Settlement.FAILED, Settlement.POSTPONED])

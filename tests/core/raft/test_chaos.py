@@ -292,6 +292,7 @@ def play(net: Any, seed: int, *, ids: int, steps: int, membership: bool, **setti
     return chaos
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.parametrize("seed", range(40))
 def test_nothing_that_goes_wrong_breaks_a_promise(net, seed):
     settings = SETTINGS[seed % len(SETTINGS)]
@@ -299,6 +300,7 @@ def test_nothing_that_goes_wrong_breaks_a_promise(net, seed):
     assert len(chaos.net.chosen) > 1
 
 
+@pytest.mark.ci_cases(10)
 @pytest.mark.parametrize("seed", range(100, 140))
 def test_memberships_change_in_the_middle_of_it(net, seed):
     settings = {**SETTINGS[seed % len(SETTINGS)], "step_down_on_removal": True}

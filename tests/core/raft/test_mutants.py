@@ -9,6 +9,7 @@ import subtle  # noqa: F401 - enters its mutants
 from catalogue import MUTANTS, SUBTLE
 
 
+@pytest.mark.ci_cases(30)
 @pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS)
 def test_a_mutant_can_be_applied_and_differs_from_the_original(mutant):
     for module in mutant.modules:

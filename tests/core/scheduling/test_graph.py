@@ -297,6 +297,7 @@ def test_ten_thousand_fan_out_and_in_again():
     assert len(graph.levels()[1]) == 10_000
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("shuffled", [False, True])
 def test_a_chain_of_thirty_thousand_is_no_recursion(shuffled):
     chain = [(f"t{i}", [f"t{i - 1}"] if i else []) for i in range(30_000)]

@@ -139,6 +139,7 @@ def make(shape, size):
     return graph
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("shape", SHAPES)
 def test_it_keeps_about_as_few_values_alive_as_dask(shape):
     for size in (30, 300):

@@ -66,6 +66,7 @@ def answers(cluster, task, items=range(10), **options):
     return set(run.result()), len(cached_tasks(run))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 def test_another_value_outdates_the_results_and_a_new_terminal_does_not(book, cluster, monkeypatch, executor):
     task = book.restart(SOURCE)["curious"]
@@ -102,6 +103,7 @@ def test_what_a_loader_has_looked_up_counts_for_its_later_callers(book, cluster,
     assert [answers(cluster, names["by_loader"], [2]) for _ in range(2)] == [({"real"}, 0), ({"real"}, 1)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("task", ["with_dotenv", "with_dotenv_once"])
 def test_a_variable_that_the_calls_set_from_a_file_outlasts_a_restart_but_not_an_edit(book, cluster, task):
     def restarted():

@@ -35,6 +35,7 @@ def again(cluster, folder, run=None):
     return run, "".join(sorted(run.frames.attempts()["task"]))
 
 
+@pytest.mark.ci_cases(2)
 def test_only_what_a_changed_or_missing_file_touches_is_made_again(everywhere, tmp_path):
     observing(everywhere)
     for name in "ab":

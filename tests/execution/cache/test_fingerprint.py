@@ -223,6 +223,7 @@ def test_fingerprints_are_the_same_in_another_process():
     assert [what for what, digest in digests().items() if there[what] != digest] == []
 
 
+@pytest.mark.ci_cases(12)
 @pytest.mark.parametrize("what", EDITS)
 def test_an_edit_that_changes_the_result_changes_the_fingerprint_and_nothing_else_does(what):
     source, one, other = EDITS[what]
@@ -416,6 +417,7 @@ def test_a_postponed_argument_has_the_fingerprint_that_it_had_at_submission():
     }
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.parametrize("padding", [b"", LARGE], ids=["at once", "postponed"])
 @pytest.mark.parametrize(
     ("source", "change"),

@@ -76,6 +76,7 @@ DAMAGE_OF_VALUES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("size", [10, 100_000])
 def test_damaged_entries_are_computed_again_and_repaired(book, cluster, size):
     def calls():
@@ -103,6 +104,7 @@ def test_an_entry_under_another_name_is_not_used(book, cluster):
     assert cluster.map(block, [1, 2]).result() == [block(1), block(2)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("how", ["clear", "delete the folder"])
 def test_a_run_survives_losing_the_cache(book, cluster, how):
     flow, go = book.restart(BLOCKS)["flow"], threading.Event()
@@ -200,6 +202,7 @@ def test_a_folder_that_all_can_write_serves_only_those_who_trust_it(book, kind):
         af.Cache(book.cache, trusted="no")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.skipif(sys.platform != "linux", reason="groups are trusted only on Linux")
 @pytest.mark.parametrize("group", ["mine alone", "shared", "shared as a second group", "not listed"])
 def test_permissions_for_a_group_are_trusted_only_if_it_has_no_other_member(

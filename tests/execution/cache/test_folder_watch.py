@@ -117,6 +117,7 @@ def test_a_change_of_what_native_code_or_a_program_used_is_seen(book, executor, 
                 os.mkdir("out")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "body",
     [
@@ -182,6 +183,7 @@ def test_what_jupyter_and_an_editor_do_meanwhile_does_not_count(book):
         os.remove("../pipe")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("read", ["native(path)", "Path(path).read_text()", "af.shell(f'cat {path}')"])
 def test_calls_that_overlap_do_not_depend_on_the_files_that_the_others_were_given(book, read):
     paths = [f"data/{at}.dat" for at in range(3)]
@@ -217,6 +219,7 @@ def task(path):
         assert len(cluster.outdated(cluster.map, names["task"], paths)) == 3
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("has_cache", [True, False])
 @pytest.mark.parametrize("path", ["given", "'data/2.dat'"], ids=["argument", "constant"])
 def test_a_named_file_that_native_code_did_not_find_counts_once_it_is_there(book, path, has_cache):
@@ -242,6 +245,7 @@ def test_an_image_that_opencv_did_not_find_counts_once_it_is_there(book):
         assert cluster.outdated(cluster.map, task, [1, 2]).reason.tolist() == ["data/2.png was created"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("call", "has_cache"), [("lxml.etree.parse", True), ("lxml.etree.parse", False), ("parse", True)]
 )
@@ -271,6 +275,7 @@ def task(x): return model(7)
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("decorator", ["import functools\n@functools.cache", "@af.once_per_process"])
 def test_what_a_memoized_loader_read_natively_counts_for_its_later_callers(book, decorator, executor):
@@ -317,6 +322,7 @@ def test_a_known_native_reader_that_was_seen_to_open_nothing_is_not_stored(book)
         cluster.submit(book.restart(source)["task"], 1).result(timeout=SOON)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_cache", [True, False])
 @pytest.mark.parametrize(
     ("before", "reader"),
@@ -370,6 +376,7 @@ def refuse():
     raise OSError("only Linux reports which files are opened")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("module", "name", "value", "why"),
     [(folder_watch, "Inotify", refuse, "only Linux"), (inotify, "MAX_FOLDERS", 1, "too many subfolders")],

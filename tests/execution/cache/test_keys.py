@@ -55,6 +55,7 @@ def check_restarts(book, cluster, source):
     )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", FOUND)
 def test_an_ordinary_function_is_found_after_a_restart_and_not_after_an_edit(
     book, cluster, url, name, recwarn
@@ -64,11 +65,13 @@ def test_an_ordinary_function_is_found_after_a_restart_and_not_after_an_edit(
     assert not any(b"secret-" in each.read_bytes() for each in book.entries())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", NOT_STORED)
 def test_a_function_is_found_once_its_variable_is_ignored(book, cluster, name):
     check_restarts(book, cluster, NOT_STORED[name].replace("def f", f"@af.cache_key(ignore={name!r})\ndef f"))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", NOT_STORED)
 def test_a_function_that_is_not_stored_gets_a_warning_with_the_remedy(book, cluster, name):
     fn = book.restart(NOT_STORED[name].replace("$", "1"))["f"]
@@ -147,6 +150,7 @@ CLIENTS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", CLIENTS)
 def test_timeouts_retries_and_a_servers_cookies_count_neither_in_a_global_nor_in_an_argument(
     book, cluster, url, name
@@ -164,6 +168,7 @@ def test_timeouts_retries_and_a_servers_cookies_count_neither_in_a_global_nor_in
     assert [hits(30, 0), hits(60, 0), hits(60, 1)] == [[False, False], [True, True], [False, False]]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("make", ["requests.Session", "httpx.Client"])
 def test_a_session_that_is_passed_does_not_get_the_results_of_another_login(book, cluster, url, make):
     names = book.restart(
@@ -261,6 +266,7 @@ def test_a_module_counts_as_installed_in_any_folder_where_an_installer_recorded_
         del sys.modules[name]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{}, {"chunksize": 1}])
 def test_outdated_names_the_items_and_rows_that_would_run(book, cluster, options):
     fn = book.restart("def f(x, n): return n * x")["f"]

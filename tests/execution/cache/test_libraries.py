@@ -48,6 +48,7 @@ def is_served(tmp_path, monkeypatch):
         yield run
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "body",
     [
@@ -75,6 +76,7 @@ def test_the_random_id_of_a_message_counts_for_code_that_reads_it(is_served):
     assert [is_served("return message.id") for _ in range(2)] == [False, False]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("task_seed", [None, 1])
 @pytest.mark.parametrize("body", ["return chain.invoke(item).content", "return 'K', sm.add_constant(w)"])
 def test_a_result_whose_key_has_the_extras_is_found(is_served, tmp_path, monkeypatch, body, task_seed):

@@ -41,6 +41,7 @@ def deliver(day):
     os.symlink(day, "latest")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("body", BODIES.values(), ids=BODIES)
 def test_a_link_that_leads_elsewhere_outdates_the_result_and_one_that_is_made_again_does_not(book, body):
     names = book.restart(SOURCE.format(body=body))

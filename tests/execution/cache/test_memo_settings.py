@@ -94,6 +94,7 @@ def prices(cluster, names, items=(1, 2), **options):
     return results[0], len(cached_tasks(run)), [str(each.message) for each in caught]
 
 
+@pytest.mark.ci_cases(1)
 @EACH_HELPER
 def test_edited_settings_have_their_own_results_and_a_restart_finds_both(cluster, helper, rate, edit):
     for hits in (0, 2):
@@ -105,6 +106,7 @@ def test_edited_settings_have_their_own_results_and_a_restart_finds_both(cluster
         assert prices(cluster, names) == (10, 2, [])
 
 
+@pytest.mark.ci_cases(2)
 @EACH_HELPER
 def test_a_trial_call_finds_the_results_of_a_run_without_one(cluster, helper, rate, edit):
     prices(cluster, restart(helper, rate))
@@ -113,6 +115,7 @@ def test_a_trial_call_finds_the_results_of_a_run_without_one(cluster, helper, ra
     assert prices(cluster, names) == (2, 2, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["a dataclass", "a dict", "a loader"])
 def test_settings_that_are_edited_before_the_first_run_are_stored_apart(cluster, kind):
     helper, rate, edit = HELPERS[kind]
@@ -129,6 +132,7 @@ def test_a_helper_with_arguments_counts_as_edited_if_the_notebook_has_an_edit(cl
     assert prices(cluster, restart(helper, rate)) == (2, 0, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_filled", [False, True])
 @pytest.mark.parametrize("decorator", ["functools.cache", "af.once_per_process"])
 def test_an_edit_during_a_run_keeps_its_results_out(cluster, decorator, is_filled):
@@ -155,6 +159,7 @@ def test_an_edit_during_a_run_keeps_its_results_out(cluster, decorator, is_fille
     assert prices(cluster, names, [1]) == (2, 0, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["a dataclass", "a loader"])
 def test_a_process_stores_its_results_after_a_trial_call_but_not_after_an_edit(cluster, kind):
     helper, rate, edit = HELPERS[kind]
@@ -209,6 +214,7 @@ def test_what_the_calls_count_and_fill_is_no_setting(cluster):
     assert prices(cluster, names) == (10, 0, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("decorator", ["functools.cache", "af.once_per_process"])
 def test_a_client_from_a_trial_call_counts_with_what_it_has_read_from_the_environment(
     cluster, monkeypatch, decorator

@@ -76,6 +76,7 @@ def answers(cluster, task, items=(1, 2)):
     return models, len(cached_tasks(run)), [str(each.message) for each in caught]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("source", "change", "memo"), MEMOS.values(), ids=MEMOS)
 def test_an_old_answer_is_returned_as_in_a_loop_but_not_stored_until_it_is_cleared(
     book, cluster, source, change, memo
@@ -91,6 +92,7 @@ def test_an_old_answer_is_returned_as_in_a_loop_but_not_stored_until_it_is_clear
     assert [answers(cluster, names["task"]) for _ in range(2)] == [({"large"}, 0, []), ({"large"}, 2, [])]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("source", "change", "memo"), MEMOS.values(), ids=MEMOS)
 def test_an_old_answer_is_not_reused_after_it_is_cleared(book, source, change, memo):
     names = book.restart(PRELUDE + source + TASK)
@@ -146,6 +148,7 @@ def test_a_memo_that_was_filled_after_a_change_during_the_run_is_not_trusted_whe
     assert [answers(cluster, names["task"])[:2] for _ in range(2)] == [({"large"}, 0)] * 2
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("decorator", "clear"), [("functools.cache", "model.cache_clear()"), ("af.once_per_process", "")]
 )
@@ -177,6 +180,7 @@ def test_a_loader_notices_a_change_inside_a_large_global_that_the_key_has(book, 
     assert answers(cluster, names["task"]) == ({1}, 0, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("kind", "has_cache"),
     [
@@ -265,6 +269,7 @@ def test_what_a_loader_has_downloaded_counts_as_it_left_it(book, cluster):
     assert answers(cluster, names["task"]) == ({"large"}, 0, [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["method", "closure", "renamed"])
 def test_a_file_that_any_kind_of_memo_read_counts_for_its_later_callers(book, cluster, kind):
     source, _, memo = MEMOS[kind]
@@ -283,6 +288,7 @@ def test_a_file_that_any_kind_of_memo_read_counts_for_its_later_callers(book, cl
         assert len(cluster.outdated(cluster.map, names["task"], [2])) == 1
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("decorator", "clear"), [("functools.cache", "cache_clear"), ("af.once_per_process", "release")]
 )
@@ -305,6 +311,7 @@ def test_the_warning_about_a_changed_file_names_the_helper_and_its_advice_works(
     ]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes"])
 @pytest.mark.parametrize("decorator", ["functools.cache", "af.once_per_process"])
 def test_a_loaders_file_still_counts_after_its_cell_is_run_again(book, decorator, executor):
@@ -335,6 +342,7 @@ began, gate, threads = threading.Event(), threading.Event(), []
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.*is not stored")
 @pytest.mark.parametrize(
     ("decorator", "clear"), [("functools.cache", "cache_clear"), ("af.once_per_process", "release")]

@@ -195,6 +195,7 @@ def test_an_edit_of_a_large_file_that_keeps_its_size_and_date_is_seen(cluster):
         assert cluster.submit(lambda: Path("large").read_bytes()[0]).result() == letter
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("make", "use"),
     [
@@ -246,6 +247,7 @@ def test_what_a_memoized_helper_remembers_of_an_edited_file_is_not_stored(book, 
     assert cluster.submit(names["task"]).result() == "22"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("decorator", ["functools.cache", "af.once_per_process"])
 @pytest.mark.filterwarnings("ignore:.*is not stored")
 def test_a_memoized_reader_that_ran_outside_a_task_prevents_storing_until_it_is_cleared(
@@ -268,6 +270,7 @@ def task(x): called("task"); return x * early() * pure()
     assert len(book.calls()) == 2
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("setup", "kind", "calls"),
     [
@@ -289,6 +292,7 @@ def test_what_was_defined_in_duckdb_outside_the_call_gives_no_stale_result(book,
         assert (got, len(book.calls())) == ([x, x], calls)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("path", "calls"), [("at('txt')", 2), ("af.File(at('txt'))", 1)])
 @pytest.mark.filterwarnings("ignore:.*is not stored")
 def test_a_read_through_a_file_system_of_arrow_is_stored_only_if_declared(book, cluster, path, calls):
@@ -299,6 +303,7 @@ def test_a_read_through_a_file_system_of_arrow_is_stored_only_if_declared(book, 
         assert len(book.calls()) == calls
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("table", ["pd.DataFrame", "pl.LazyFrame", "pa.table", "dict"])
 def test_only_the_words_of_a_query_that_name_tables_count_as_variables(book, cluster, table):
     for shop, (x, calls) in enumerate([(1, 1), (1, 0), (2, 1)]):

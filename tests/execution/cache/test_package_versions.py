@@ -78,6 +78,7 @@ def outcome(book, *, restarts=True):
 NAMES = pytest.mark.parametrize("name", ["af_tools", "named_otherwise"])
 
 
+@pytest.mark.ci_cases(1)
 @NAMES
 def test_other_contents_under_the_same_version_have_their_own_results(book, name):
     for rate, hits in [(2, 0), (2, TASKS), (3, 1), (2, TASKS)]:
@@ -85,6 +86,7 @@ def test_other_contents_under_the_same_version_have_their_own_results(book, name
         assert outcome(book) == ({rate}, hits)
 
 
+@pytest.mark.ci_cases(1)
 @NAMES
 def test_the_same_release_from_an_index_keeps_the_results(book, name):
     for hits in (0, TASKS):
@@ -92,6 +94,7 @@ def test_the_same_release_from_an_index_keeps_the_results(book, name):
         assert outcome(book) == ({2}, hits)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_run", [True, False])
 def test_old_code_that_is_still_imported_stores_nothing_for_the_new(book, has_run):
     install(book, "af_tools", 2)
@@ -114,6 +117,7 @@ def store_as_release_0_9(book, monkeypatch):
         outcome(book)
 
 
+@pytest.mark.ci_cases(1)
 @NAMES
 @pytest.mark.parametrize("is_from_folder", [True, False])
 def test_the_results_of_release_0_9_are_found_and_then_outlast_an_installation(

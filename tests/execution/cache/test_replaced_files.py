@@ -17,6 +17,7 @@ def read(source):
     return (xr.open_dataset(source) if isinstance(source, str) else source).x.item()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("make_source", [str, xr.open_dataset])
 @pytest.mark.filterwarnings("ignore:numpy.* size changed")  # as NumPy itself does, for netCDF4
 def test_what_xarray_reads_from_a_replaced_file_is_not_stored(tmp_path, monkeypatch, make_source):

@@ -32,6 +32,7 @@ def join(parts, regions):
     return parts, regions
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("args", "kwargs", "reason"),
     [
@@ -62,6 +63,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("source", "statement", "name"), CHANGES.values(), ids=CHANGES)
 def test_a_change_by_the_function_itself_is_called_that_and_the_advice_works(
     project, cluster, monkeypatch, source, statement, name

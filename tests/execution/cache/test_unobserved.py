@@ -121,12 +121,14 @@ COMPUTING = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", COMPUTING)
 def test_a_call_that_only_computes_is_reused_without_a_warning(sim, way):
     first = sim.submit(*COMPUTING[way]).wait()
     assert computed(sim.submit(*COMPUTING[way], reuse=first)) == []
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "options", [{"chunksize": 2}, {"task_seed": 1}, {"return_exceptions": True}], ids=str
 )
@@ -177,6 +179,7 @@ WAYS = [
 ]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", [*WAYS, "own class", "ignored argument"])
 def test_any_other_call_is_computed_again_once_and_then_follows_its_file(sim, path, way):
     fn, *args = readers(path)[way]
@@ -218,6 +221,7 @@ def test_a_call_may_get_a_reader_from_the_initializer(tmp_path, path):
             assert cluster.submit(names["task"], reuse=first).result(timeout=SOON) == "newer"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_live", [False, True])
 def test_a_freed_result_of_an_observed_run_stands_until_its_file_changes(sim, path, is_live):
     flow = af.Workflow()
@@ -248,6 +252,7 @@ HELPERS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("helper", HELPERS)
 @pytest.mark.parametrize("memoize", ["functools.cache", "af.once_per_process"])
 def test_an_answer_that_a_helper_remembers_from_an_unobserved_run_is_never_reused(
@@ -296,6 +301,7 @@ HELD = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", HELD)
 def test_a_native_reader_without_its_hook_is_called_again(sim, tmp_path, way):
     call = HELD[way](original_of(os.listdir), str(tmp_path))

@@ -203,6 +203,7 @@ def test_releasing_a_run_frees_its_results_and_arguments_on_the_engine(cluster, 
         gc.enable()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("keep", [True, False])
 def test_only_what_the_program_reads_is_fetched_and_no_task_sees_the_writes_of_another(cluster, moved, keep):
     flow = af.Workflow("fork")
@@ -254,6 +255,7 @@ def test_an_item_is_found_in_a_large_table_by_identity_and_the_table_is_sent_onc
     assert (run.result(timeout=SOON), moved) == (list(range(40)), ["put"])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", ["argument", "attribute", "deep"])
 def test_arguments_that_share_a_large_array_share_its_copy_and_it_is_sent_once(cluster, moved, way):
     weights = np.random.default_rng(list(b"shared " + way.encode())).random(N)
@@ -309,6 +311,7 @@ def test_a_result_is_not_changed_when_its_function_refills_an_array_that_it_hide
     assert [each() for each in cluster.map(refill, range(3)).wait(SOON).result()] == [0, 1, 2]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("store", ["cache", "objects"])
 @pytest.mark.usefixtures("unshared_cache")
 def test_a_store_that_draws_results_through_the_program_warns_once(engine, store, tmp_path, monkeypatch):
@@ -373,6 +376,7 @@ def test_the_values_of_a_lost_dask_worker_are_recomputed_in_one_round(tmp_path):
         assert run.frames.attempts().task.value_counts().max() == 2
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", ["argument", "nested", "closure", "partial", "loop"])
 def test_a_large_argument_is_sent_once(cluster, moved, way):
     table = np.random.default_rng(list(way.encode())).random(N)
@@ -426,6 +430,7 @@ def test_a_result_that_is_lost_before_it_is_cached_is_recomputed(engine, tmp_pat
         assert cluster.submit(load, 5).result(timeout=SOON)[0] == 5
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_shared", [True, False])
 def test_a_cached_result_is_read_without_its_engine(engine, tmp_path, monkeypatch, request, is_shared):
     if not is_shared:
@@ -751,6 +756,7 @@ def test_the_file_of_a_result_that_may_not_be_cached_is_deleted(engine, tmp_path
 # --- No harm to the engine --------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("option", [{"locks": ["db"]}, {"max_running": 1}])
 @pytest.mark.parametrize("way", [pytest.param("timeout", marks=pytest.mark.slow), "cancel"])
 def test_a_call_on_dask_keeps_its_lock_and_its_place_until_it_has_ended(two_threads, tmp_path, option, way):
@@ -809,6 +815,7 @@ def ray_workers_after(change, folder):
     assert any(psutil.pid_exists(int(path.stem)) for path in folder.glob("*.pid"))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("change", "found"),
     [

@@ -61,6 +61,7 @@ def round_trip(separate, last, made=None, dropped=()):
     return read_pieces([*pickles, pieces.finish(last, "the rest")])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("first_seed", range(0, 400, 100))
 def test_pieces_share_the_objects_that_one_pickle_would(first_seed):
     for seed in range(first_seed, first_seed + 100):

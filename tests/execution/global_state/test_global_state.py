@@ -52,6 +52,7 @@ def trial(number, seed=random.seed, draw=lambda: random.uniform(0, 1), between=l
     return first, draw(), draw()
 
 
+@pytest.mark.ci_cases(1)
 @each_generator
 def test_seeded_tasks_that_overlap_draw_the_numbers_of_a_loop(cluster, seed, draw):
     meeting = threading.Barrier(3, timeout=SOON)
@@ -59,6 +60,7 @@ def test_seeded_tasks_that_overlap_draw_the_numbers_of_a_loop(cluster, seed, dra
     assert run.result(timeout=SOON) == [trial(at, seed, draw) for at in range(3)]
 
 
+@pytest.mark.ci_cases(1)
 @each_generator
 def test_the_program_and_unseeded_tasks_draw_apart_from_a_seeded_task(cluster, seed, draw):
     meeting, expected = threading.Barrier(2, timeout=SOON), trial(2, seed, draw)
@@ -72,6 +74,7 @@ def test_the_program_and_unseeded_tasks_draw_apart_from_a_seeded_task(cluster, s
     assert run.result() == trial(1, seed, draw)
 
 
+@pytest.mark.ci_cases(1)
 @each_generator
 def test_a_seed_carries_over_to_the_next_task_of_a_sequence(cluster, seed, draw):
     steps = (lambda: (seed(1), draw())[1], draw, draw)
@@ -121,6 +124,7 @@ def test_a_lock_of_the_user_around_seeding_is_no_deadlock(cluster):
     assert [run.result(timeout=SOON) for run in runs] == [trial(1, draw=draw)[0], trial(2, draw=draw)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{}, {"concurrency": 6}, {"max_running": 3}], ids=str)
 def test_seeded_coroutines_draw_the_numbers_of_a_loop(cluster, options):
     async def task(number, draw=imported_random):

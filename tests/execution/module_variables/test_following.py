@@ -108,6 +108,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("function", ["helpers.use", "use"])
 @pytest.mark.parametrize(("module", "expression", "statement"), CHANGES.values(), ids=CHANGES)
 def test_each_change_of_the_program_arrives(project, cluster, module, expression, statement, function):
@@ -168,6 +169,7 @@ def test_a_retry_has_the_corrected_value(project, cluster):
     assert run.retry().result(timeout=SOON) == [1, 2]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_any_order_of_changes_and_maps_gives_the_answers_of_a_loop(project, cluster, seed):
     rng = random.Random(seed)
@@ -220,6 +222,7 @@ SET_UPS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("source", SET_UPS.values(), ids=SET_UPS)
 def test_a_process_sets_itself_up_although_the_program_has_made_a_trial_call(project, cluster, source):
     project.write(config=f"import os\n{source}\ndef use(_): return get() == os.getpid()")
@@ -295,6 +298,7 @@ UNTOUCHED = {
 }
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("source", UNTOUCHED.values(), ids=UNTOUCHED)
 def test_a_process_keeps_its_own_value_of_what_the_program_has_not_touched(project, cluster, source):
     own = "import sys\nsys.modules[__name__ + '.own'] = thing\n"
@@ -343,6 +347,7 @@ ASSIGNED = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("source", "statement"), ASSIGNED.values(), ids=ASSIGNED)
 def test_no_value_is_kept_back_for_how_it_looks(project, cluster, source, statement):
     project.write(config=f"def show(): return thing\n{source}\ndef use(_): return show()")
@@ -391,6 +396,7 @@ def test_a_name_from_another_modules_process_id_belongs_to_its_process(project, 
     assert project.map(cluster, "helpers.use", [0]) == ([True], [])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", RELOADED)
 def test_a_memo_that_the_program_has_cleared_is_loaded_again(project, cluster, kind, tmp_path):
     check_reloading(project, cluster, kind, tmp_path / "weight")
@@ -504,6 +510,7 @@ DIFFERING = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("source", "statement"), DIFFERING.values(), ids=DIFFERING)
 def test_a_set_up_that_differs_from_the_programs_gets_one_warning_and_a_trial_call_none(
     project, cluster, source, statement
@@ -567,6 +574,7 @@ def test_a_loop_of_submissions_does_not_compare_a_large_table_each_time_but_a_ma
 # --- Other clusters ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("initializer", ["lambda: config.load(100)", "set_up"])
 def test_what_an_initializer_assigns_wins_and_the_initializer_sees_the_rest(project, initializer):
     project.write(config=f"RATE, FEE = 2, 0\n{LOAD}def use(_): return RATE, FEE")

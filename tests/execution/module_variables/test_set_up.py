@@ -57,6 +57,7 @@ def outcome(project, cluster, items=range(4)):
     return results, run.frames.tasks().cached.sum(), texts
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("has_trial", [False, True], ids=["fresh", "after a trial call"])
 @pytest.mark.parametrize("source", SET_UPS.values(), ids=SET_UPS)
 def test_the_results_are_stored_and_found_again(project, cluster, source, has_trial):
@@ -80,6 +81,7 @@ def test_a_client_that_cannot_be_compared_is_no_obstacle(project, cluster):
     assert [outcome(project, cluster)[1:] for _ in range(2)] == [(0, []), (4, [])]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("source", SET_UPS.values(), ids=SET_UPS)
 def test_every_result_depends_on_the_file_of_the_model(project, cluster, source, tmp_path):
     (file := tmp_path / "weight").write_text("3")
@@ -91,6 +93,7 @@ def test_every_result_depends_on_the_file_of_the_model(project, cluster, source,
     assert outcome(project, cluster)[1] == 0
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("source", SET_UPS.values(), ids=SET_UPS)
 def test_a_model_from_other_inputs_does_not_reach_a_new_program(project, cluster, source, monkeypatch):
     loads = "import os\ndef load(): return {'weight': int(os.environ['WEIGHT'])}\n"
@@ -102,6 +105,7 @@ def test_a_model_from_other_inputs_does_not_reach_a_new_program(project, cluster
     assert outcome(project.restarted(), cluster)[:2] == ([0, 5, 10, 15], 0)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("statement", ["config.get()['weight'] = 5", "config._model = {'weight': 5}"])
 def test_a_model_that_the_program_has_changed_is_not_taken_for_the_loaded_one(project, cluster, statement):
     project.write(config=LOADS + SET_UPS["private"] + USE)
@@ -139,6 +143,7 @@ def test_an_edit_of_a_client_that_cannot_be_compared_is_noticed(project, cluster
     assert outcome(project, cluster)[1] == 0
 
 
+@pytest.mark.ci_cases(1)
 def test_a_result_depends_on_the_file_of_a_memos_entry_that_another_call_has_read(project, cluster, tmp_path):
     for key in range(40):
         (tmp_path / f"{key}.in").write_text("1")
@@ -149,6 +154,7 @@ def test_a_result_depends_on_the_file_of_a_memos_entry_that_another_call_has_rea
     assert outcome(project.restarted(), cluster, range(80))[0][-2:] == ["22", "22"]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_memo_of_very_many_files_stops_the_storing_and_says_so(project, cluster, tmp_path):
     source = f"_read = {{}}\ndef use(n):\n if n not in _read: _read[n] = os.path.exists(f'{tmp_path}/{{n}}')\n return _read[n]"
     project.write(config="import os\n" + source)
@@ -213,6 +219,7 @@ FROM_ARGUMENTS = {
 }
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("source", FROM_ARGUMENTS.values(), ids=FROM_ARGUMENTS)
 def test_what_the_arguments_of_the_first_call_have_set_up_does_not_reach_a_new_program(
     project, cluster, source
@@ -241,6 +248,7 @@ WITHOUT_ARGUMENTS = {
 }
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("source", WITHOUT_ARGUMENTS.values(), ids=WITHOUT_ARGUMENTS)
 def test_a_function_with_arguments_that_do_not_decide_its_set_up_stays_cached(project, cluster, source):
     project.write(config=SIZES + source)
@@ -325,6 +333,7 @@ def pricing(project, tmp_path):
         yield project.write(config=PRICING, helpers=RAISE_FEE)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("program", "statement"),
     [*(("a cell", each) for each in ASSIGNMENTS), *((each, "an attribute") for each in list(PROGRAMS)[1:])],

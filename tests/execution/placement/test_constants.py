@@ -25,6 +25,7 @@ def are_same(found, wanted):
     return list(map(id, found)) == list(map(id, wanted))
 
 
+@pytest.mark.ci_cases(1)
 @EXECUTORS
 @pytest.mark.parametrize("padding", [0, 1000, 100_000], ids=["small", "alone", "in a file"])
 def test_a_rare_result_has_the_programs_own_constants(notebook, threads, executor, padding):
@@ -35,6 +36,7 @@ def test_a_rare_result_has_the_programs_own_constants(notebook, threads, executo
     assert [are_same(row[1:], notebook.constants()) for row in rows if row] == [True] * 10
 
 
+@pytest.mark.ci_cases(1)
 @EXECUTORS
 @pytest.mark.parametrize("count", [1, 600])
 def test_a_result_may_be_the_constant_itself(notebook, threads, executor, count):
@@ -50,6 +52,7 @@ def test_the_results_of_a_map_in_chunks_have_them_if_all_workers_have_processes(
     assert [are_same(row, notebook.constants()) for row in rows] == [True] * 4
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "auto"])
 def test_a_call_on_a_thread_passes_on_a_constant_that_it_does_not_name(notebook, threads, executor):
     notebook.run(CONSTANTS + "\n    def copy(row): return {'value': row['value']}")

@@ -168,6 +168,7 @@ def test_blobs_that_differ_in_any_byte_are_told_apart(has_disk):
         assert all(wanted == bytes(read_blob(stored.path if has_disk else stored)) for wanted, stored in kept)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["processes", "auto"])
 @pytest.mark.parametrize("has_cache", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_the_first_file_that_a_copy_of_a_cells_function_opens_is_observed(

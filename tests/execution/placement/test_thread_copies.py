@@ -98,6 +98,7 @@ def test_a_global_whose_pickle_drops_attributes_is_not_copied(notebook, auto, na
     assert "whose pickle lacks its attribute" in str(run.explain())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("call", ["lambda _: shop.verify, [1]", "lambda each: each.verify, [shop]"])
 def test_processes_that_the_user_asks_for_get_such_a_subclass_with_a_warning(notebook, threads, call):
     notebook.run(SESSIONS + f"\n    call = {call}")
@@ -150,6 +151,7 @@ def test_such_an_argument_is_copied_with_its_attributes(notebook, threads, name,
     assert executor == "threads" or "cannot be sent to a process" in str(run.explain())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "source",
     [
@@ -165,6 +167,7 @@ def test_an_object_that_drops_only_what_it_makes_again_is_copied(notebook, auto,
     assert auto.submit(notebook.identify).result(timeout=SOON) != id(notebook.thing)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["auto", "processes"])
 def test_a_memo_lasts_until_the_notebook_clears_it_or_defines_its_function_again(
     notebook, tmp_path, executor

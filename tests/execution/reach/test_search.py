@@ -34,6 +34,7 @@ def cell(tmp_path, monkeypatch):
     del sys.modules["searched_helpers"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", "processes", "auto"])
 def test_a_map_examines_a_helper_once(cell, executor):
     examined = Counter()

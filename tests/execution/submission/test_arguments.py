@@ -64,6 +64,7 @@ def cluster(request):
             yield made
 
 
+@pytest.mark.ci_cases(1)
 def test_every_try_gets_inputs_of_its_own(cluster):
     tries = []
 
@@ -82,6 +83,7 @@ def test_every_try_gets_inputs_of_its_own(cluster):
     assert tries == [(WHOLE, WHOLE)] * 3
 
 
+@pytest.mark.ci_cases(1)
 def test_neither_siblings_nor_readers_see_what_is_done_to_a_value(cluster):
     flow = af.Workflow("siblings")
     data = flow.add(everything, id="data")
@@ -188,6 +190,7 @@ def test_what_can_be_read_only_once_is_refused_where_a_second_reader_could_come(
         cluster.submit(list, letters(), retries=1)
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("value", ["report.csv", b"raw", 5])
 def test_a_map_over_a_value_refuses_what_a_map_refuses(cluster, value):
     flow = af.Workflow("files")

@@ -110,6 +110,7 @@ LOOPS = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("loop", LOOPS)
 def test_the_earlier_run_of_a_loop_fails_and_the_last_is_right(program, loop):
     program.run(LOOPS[loop])
@@ -195,6 +196,7 @@ def test_a_retry_fails_until_the_variable_has_the_value_of_the_submission(progra
     assert earlier.wait(SOON).retry().result(timeout=SOON) == [1] * 4
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.filterwarnings("ignore:.*not stored in the cache")
 @pytest.mark.parametrize("source", [LOOPS["script"], TAX + RACE], ids=["loop", "race"])
 def test_the_cache_keeps_no_result_for_the_wrong_value(tmp_path, source):
@@ -300,6 +302,7 @@ ONLY_WARNED_OF = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", [*CORRECT, *ONLY_WARNED_OF])
 def test_a_variable_may_change_if_no_result_is_known_to_be_wrong(program, name):
     with warnings.catch_warnings(record=True) as caught:

@@ -19,6 +19,7 @@ def inverse(x, digits=2):
     return round(1 / x, digits)
 
 
+@pytest.mark.ci_cases(2)
 def test_results_are_those_of_one_call_for_each_item(everywhere):
     run = everywhere.map(inverse, range(1, 8), chunksize=3, digits=1)
     assert run.result() == [inverse(x, 1) for x in range(1, 8)]
@@ -64,6 +65,7 @@ class Settings:
 Point = collections.namedtuple("Point", "x y")
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     "make",
     [

@@ -352,6 +352,7 @@ COLLECTIONS = {
 TOTAL = sum(range(2 * N))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", COLLECTIONS)
 def test_a_task_computes_a_persisted_collection(kind, client, on_dask, nothing_fetched):
     run = on_dask.submit(lambda data: data.sum().compute(), client.persist(COLLECTIONS[kind]()))
@@ -359,6 +360,7 @@ def test_a_task_computes_a_persisted_collection(kind, client, on_dask, nothing_f
     assert run.result(timeout=SOON) == TOTAL
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", COLLECTIONS)
 def test_as_dask_computes_what_dask_has_persisted(kind, client, on_dask, nothing_fetched):
     data = client.persist(COLLECTIONS[kind]())
@@ -384,6 +386,7 @@ def test_as_dask_with_a_cache_reads_a_future_every_time(client, tmp_path, recwar
     assert not [each for each in recwarn if "cache" in str(each.message)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", COLLECTIONS)
 def test_persist_leaves_the_data_on_dask(kind, client, on_dask, nothing_fetched, monkeypatch):
     with monkeypatch.context() as patcher, on_dask.as_dask():

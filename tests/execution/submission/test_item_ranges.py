@@ -47,6 +47,7 @@ def probe(item):
     return task.task, task.number, before, is_in_task(), str(decimal.Decimal(number) / 7)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("precision", [28, 3])
 def test_items_have_the_outcomes_of_single_tasks(precision):
     items, found = [{"number": number} for number in range(COUNT)], []
@@ -109,6 +110,7 @@ def test_an_item_that_changes_after_submission_reaches_its_call_unchanged():
     assert run.result() == [1, 1]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("fault", ["worker", "leader", "cancel"])
 def test_each_item_completes_once_if_a_fault_interrupts_the_ranges(fault):
     reached, go, workers = threading.Event(), threading.Event(), []
@@ -157,6 +159,7 @@ def test_items_that_read_files_are_reported_as_ranges_and_keep_their_own_facts(e
         assert cluster.read(lambda: [row.task for row in cluster.plane().runs[again.id].history]) == [200]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("how", ["edited during the call", "read without a hook"])
 def test_reuse_sees_the_change_of_a_file_that_an_item_names(how, tmp_path, monkeypatch):
     def read_then_edit(path):

@@ -52,6 +52,7 @@ def use(table, other, seed):
     return seen
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("kind", [list, dict])
 @pytest.mark.parametrize("sharing", ["none", "row", "table", "twins", "tags", "cycle"])
 def test_random_reads_and_changes_of_rows_match_those_on_a_deep_copy(kind, sharing):

@@ -79,6 +79,7 @@ WAYS = {
 }
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("way", WAYS)
 def test_every_way_to_submit_refuses_before_a_run_exists(live, way):
     def record(n, out):
@@ -278,12 +279,14 @@ READ = [
 ]
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.parametrize(("body", "value"), LOST)
 def test_a_function_without_a_result_that_ends_with_a_store_is_refused(live, body, value):
     with pytest.raises(af.InvalidConfig, match="writes to its argument 'out'"):
         live.map(function_of(body), [value])
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize(("body", "value"), READ)
 def test_a_store_that_something_may_read_is_accepted(live, body, value):
     live.submit(function_of(body), value).result()

@@ -118,6 +118,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fn", "options", "count"),
     [
@@ -150,6 +151,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("fn", "options", "count"),
     [
@@ -208,6 +210,7 @@ def paired(x):
 """
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize(
     ("body", "edit", "count"),
     [
@@ -227,6 +230,7 @@ def test_a_key_that_the_program_overwrites_gets_a_warning_if_waiting_calls_read_
     assert ["a key of `d` was assigned" in text for text in texts] == [True] * count
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("body", "count"),
     [

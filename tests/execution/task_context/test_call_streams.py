@@ -175,6 +175,7 @@ SHARING = {
 }
 
 
+@pytest.mark.ci_cases(11)
 @pytest.mark.parametrize("draws", SHARING.values(), ids=SHARING)
 def test_calls_that_share_a_generator_draw_different_numbers(live, draws):
     market = Market()
@@ -295,6 +296,7 @@ def test_a_check_says_that_the_numbers_are_not_those_of_a_loop(live):
 # --- Results that several calls take ------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 def test_the_readers_of_a_result_draw_different_numbers(on):
     flow = af.Workflow()
     market = flow.add(Market)
@@ -338,6 +340,7 @@ def variables(source):
     return cell(source, items=range(COUNT), rng=np.random.default_rng(0), np=np, random=random, copy=copy)
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.parametrize("options", [{}, {"chunksize": 4}, {"executor": "processes"}], ids=str)
 @pytest.mark.parametrize("source", AS_IN_A_LOOP.values(), ids=AS_IN_A_LOOP)
 def test_calls_that_do_not_draw_from_one_generator_get_the_numbers_of_a_loop(live, source, options):

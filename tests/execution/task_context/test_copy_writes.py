@@ -81,6 +81,7 @@ WRITES = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("value", "statement"), WRITES.values(), ids=WRITES)
 def test_a_write_gets_one_warning_that_names_the_variable(cluster, value, statement):
     assert said_by(cluster, function_of(value, statement)) == ["use writes to `thing`"]
@@ -94,6 +95,7 @@ DRAWS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("value", "statement"), DRAWS.values(), ids=DRAWS)
 def test_a_draw_gets_a_warning_only_if_it_took_numbers_that_the_program_will_draw_too(
     cluster, value, statement
@@ -117,6 +119,7 @@ READS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("value", "statement"), READS.values(), ids=READS)
 def test_a_read_gets_no_warning(cluster, value, statement):
     assert said_by(cluster, function_of(value, statement)) == []
@@ -139,12 +142,14 @@ REACHED = {
 }
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(("source", "names"), REACHED.values(), ids=REACHED)
 def test_a_variable_is_watched_however_the_function_reaches_it(cluster, source, names):
     use = cell(source)["use"]
     assert said_by(cluster, use) == [f"{use.__name__} writes to {names}"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("options", [{"chunksize": 2}, {"locks": ["log"]}, {"timeout": 60}], ids=str)
 @pytest.mark.parametrize("executor", ["auto", "processes"])
 def test_every_way_to_run_a_call_is_watched(executor, options):
@@ -153,6 +158,7 @@ def test_every_way_to_run_a_call_is_watched(executor, options):
         assert said_by(cluster, use, **options) == ["use writes to `thing`"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("writer", [1, 1234, 2999])
 def test_a_write_of_one_late_call_is_found_beside_a_variable_that_is_slow_to_compare(cluster, writer):
     source = f"""
@@ -220,6 +226,7 @@ def test_a_write_to_an_imported_module_is_lost_in_a_process(tmp_path, monkeypatc
         del sys.modules["own_log"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", ["auto", "the user's pool"])
 def test_each_cluster_warns_although_their_runs_have_the_same_keys_and_process(kind):
     use = function_of("[]", "thing.append(n)")

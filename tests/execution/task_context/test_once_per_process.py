@@ -303,6 +303,7 @@ def one_process(request):
         yield cluster
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("failures", [1, MAX_FAILURES - 1])
 @pytest.mark.parametrize("is_async", [False, True], ids=["function", "coroutine"])
 def test_each_of_a_few_failures_of_a_loader_fails_one_call(one_process, flaky, failures, is_async):
@@ -322,6 +323,7 @@ def test_each_of_a_few_failures_of_a_loader_fails_one_call(one_process, flaky, f
     assert cell.loads() == failures + 1
 
 
+@pytest.mark.ci_cases(1)
 def test_a_run_gives_up_on_a_loader_that_keeps_failing_and_each_task_gets_its_own_error(one_process, flaky):
     cell = flaky(failures=MAX_FAILURES)
     errors = one_process.map(cell.classify, range(30)).results(errors="return", timeout=SOON).values()
@@ -336,18 +338,21 @@ def test_a_run_gives_up_on_a_loader_that_keeps_failing_and_each_task_gets_its_ow
     assert one_process.map(cell.classify, range(3)).result(timeout=SOON) == [10, 11, 12]
 
 
+@pytest.mark.ci_cases(1)
 def test_a_run_gives_up_on_a_loader_for_the_rows_of_all_chunks(one_process, flaky):
     cell = flaky(failures=100)
     one_process.apply(cell.classify, af.grid(number=range(12)), chunksize=4).wait(SOON)
     assert cell.loads() == MAX_FAILURES
 
 
+@pytest.mark.ci_cases(1)
 def test_retries_run_a_loader_that_was_given_up_once_for_each_attempt_number(one_process, flaky):
     cell = flaky(failures=1000)
     one_process.map(cell.classify, range(20), retries=2, retry_on=cell.HubDown).wait(SOON)
     assert MAX_FAILURES <= cell.loads() <= MAX_FAILURES + 2
 
 
+@pytest.mark.ci_cases(1)
 def test_a_task_outlasts_as_many_failures_of_a_loader_as_it_has_retries(one_process, flaky):
     cell = flaky(failures=MAX_FAILURES + 1)
     run = one_process.submit(
@@ -356,6 +361,7 @@ def test_a_task_outlasts_as_many_failures_of_a_loader_as_it_has_retries(one_proc
     assert run.result(timeout=SOON) == 11
 
 
+@pytest.mark.ci_cases(1)
 def test_each_retry_of_a_run_tries_a_loader_that_was_given_up(one_process, flaky):
     cell = flaky(failures=2 * MAX_FAILURES + 1)
     run = one_process.map(cell.classify, range(8)).wait(SOON)
@@ -365,6 +371,7 @@ def test_each_retry_of_a_run_tries_a_loader_that_was_given_up(one_process, flaky
     assert run.retry(tasks=["classify[1]"]).result("classify[1]", timeout=SOON) == 11
 
 
+@pytest.mark.ci_cases(1)
 def test_a_task_that_catches_the_error_of_a_loader_can_try_it_again(one_process, flaky):
     cell = flaky(failures=MAX_FAILURES + 1)
     model = cell.model

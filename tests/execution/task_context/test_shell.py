@@ -18,6 +18,7 @@ def test_a_command_is_a_task_and_what_it_writes_is_kept(at_home, tmp_path):
     assert sorted(run.frames.attempts().stdout[0].split()) == ["2", "made"]  # two pipes have no common order
 
 
+@pytest.mark.ci_cases(1)
 def test_a_command_that_fails_says_why(anywhere):
     run = anywhere.submit(af.shell, "echo half; echo 'no space left' >&2; exit 3")
     with pytest.raises(af.TaskFailed, match=r"CommandFailed: .* ended with status 3: no space left") as told:

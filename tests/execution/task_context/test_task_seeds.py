@@ -185,6 +185,7 @@ def test_results_are_cached_by_seed_and_position(tmp_path, expected):
         assert set(cluster.map(draw, items, task_seed=2).result(timeout=SOON)).isdisjoint(expected)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("is_late", [False, True])
 def test_results_are_reused_by_seed_and_position(cluster, expected, is_late):
     observing(cluster)

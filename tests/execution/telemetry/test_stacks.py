@@ -57,6 +57,7 @@ def names_in(said):
     return [re.match(r"test_stacks.py, line \d+, in (\w+): ", line)[1] for line in said.stack]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("place", ["threads", "processes", pytest.param("home", marks=pytest.mark.slow)])
 def test_a_hanging_call_is_found_in_the_users_own_frames(place, tmp_path):
     gate = tmp_path / "gate"

@@ -27,6 +27,7 @@ def given(*values):
     return [value for value in values if not isinstance(value, af.Missing)]
 
 
+@pytest.mark.ci_cases(2)
 def test_a_task_that_is_too_early_is_called_again_and_fails_nobody(everywhere):
     run = everywhere.submit(early, 3)
     assert run.result(timeout=SOON) == 3
@@ -48,6 +49,7 @@ def test_the_pause_is_as_long_as_the_task_says(sim):
     assert len(run.frames.attempts()) == 4
 
 
+@pytest.mark.ci_cases(1)
 def test_a_task_with_nothing_to_do_is_skipped_with_those_that_need_its_result(everywhere):
     flow = af.Workflow("branches")
     left, right = flow.add(idle, id="left"), flow.add(int, 5, id="right")

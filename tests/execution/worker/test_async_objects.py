@@ -70,6 +70,7 @@ NOT_FOUND = [
 ]
 
 
+@pytest.mark.ci_cases(7)
 @pytest.mark.parametrize("body", FOUND + NOT_FOUND)
 def test_only_objects_that_the_call_reaches_and_that_outlive_it_are_found(body):
     cell = {"__name__": "__main__"}

@@ -168,6 +168,7 @@ async def hang_async(gate):
     await asyncio.Event().wait()
 
 
+@pytest.mark.ci_cases(1)
 @table(OPTIONS)
 def test_a_task_has_its_identity_settings_output_and_span(cluster, options, spans):
     with decimal.localcontext(prec=3):
@@ -178,6 +179,7 @@ def test_a_task_has_its_identity_settings_output_and_span(cluster, options, span
     assert list(spans()) == [span_id]
 
 
+@pytest.mark.ci_cases(5)
 @table(OPTIONS)
 def test_an_error_gets_its_hint(cluster, options):
     def ask():
@@ -188,6 +190,7 @@ def test_an_error_gets_its_hint(cluster, options):
     assert any("an async client works only" in note for note in failed.value.__cause__.__notes__)
 
 
+@pytest.mark.ci_cases(3)
 @table(["plain", "locks", "concurrency"])
 def test_a_call_that_hangs_times_out_and_keeps_its_output(cluster, options, gate):
     fn = hang_async if "concurrency" in options else hang
@@ -205,6 +208,7 @@ def test_a_call_with_a_timeout_runs_once_and_on_the_engines_own_thread(tmp_path)
         assert cluster.submit(where, timeout=600).result(timeout=SOON) == "MainThread"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("kind", [each for each in KINDS if each.values != ("other machine",)])
 def test_waiting_behind_a_call_that_hangs_does_not_count(cluster, gate):
     hung = cluster.submit(hang, str(gate), id="hang", timeout=2 * TIMEOUT)
@@ -237,6 +241,7 @@ def test_the_launcher_knows_which_calls_wait_in_a_pool(cluster, gate):
     assert not launcher.queued
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("kind", "holds_gil"),
     [("threads", False), ("processes", False), pytest.param("processes", True, marks=pytest.mark.slow)],

@@ -9,6 +9,7 @@ import agentflow as af
 from agentflow.cluster.runs.run import progress_of
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("executor", ["threads", pytest.param("processes", marks=pytest.mark.slow)])
 @pytest.mark.parametrize("is_loop", [False, True], ids=["map", "single submissions"])
 def test_slow_copies_are_reported_only_for_an_argument_that_tasks_share(executor, is_loop):

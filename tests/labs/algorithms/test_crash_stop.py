@@ -20,6 +20,7 @@ def when_quiet(given):
     return af.always(claim)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "rung", with_slow(LADDER[:3], algorithms.reliable_broadcast), ids=lambda each: each.name
 )
@@ -29,6 +30,7 @@ def test_a_broadcast_has_its_properties_whenever_the_network_is_quiet(rung):
     assert found, str(found)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("number", "name"), [(0, "agreement"), (1, "uniform agreement"), (2, "fifo order")])
 def test_a_broadcast_lacks_the_property_of_the_next(number, name):
     rung, above = LADDER[number : number + 2]
@@ -37,6 +39,7 @@ def test_a_broadcast_lacks_the_property_of_the_next(number, name):
     assert above.properties[-1].name == name
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("number", "is_broken"), [(0, True), (1, False)])
 def test_a_simulated_crash_can_interrupt_a_broadcast(number, is_broken):
     agreement = algorithms.reliable_broadcast.properties[-1]
@@ -44,6 +47,7 @@ def test_a_simulated_crash_can_interrupt_a_broadcast(number, is_broken):
     assert any(run.check(agreement).is_violated for run in runs) == is_broken
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("rung", LADDER, ids=lambda each: each.name)
 def test_a_broadcast_holds_with_five_nodes_several_authors_and_two_crashes(rung):
     for seed in range(5):

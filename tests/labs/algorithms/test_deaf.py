@@ -29,6 +29,7 @@ def runs(algorithm):
         yield algorithm.simulation(seed, **(algorithm.survives if seed % 2 else {})).run_for(seconds)
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.parametrize("name", ALL)
 def test_an_algorithm_whose_nodes_ignore_all_messages_violates_one_of_its_own_properties(name):
     algorithm = deaf(ALL[name])
@@ -36,6 +37,7 @@ def test_an_algorithm_whose_nodes_ignore_all_messages_violates_one_of_its_own_pr
     assert any(each.promise in own for sim in runs(algorithm) for each in sim.check().violations())
 
 
+@pytest.mark.ci_cases(14)
 @pytest.mark.parametrize("name", ALL)
 def test_an_algorithm_still_meets_its_properties_after_their_deadlines(name):
     assert next(runs(ALL[name])).check()

@@ -128,6 +128,7 @@ def long_except(cases, *quick):
     return [each if each in quick else pytest.param(*each, marks=pytest.mark.long) for each in cases]
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(("name", "rule"), with_slow(RULES, *SLOW_RULES))
 def test_a_lesson_breaks_the_property_that_its_text_describes(name, rule):
     found = ALL[name].without(rule).explore(seconds=60)
@@ -164,6 +165,7 @@ def with_the_rule(name, rule):
 STORIES = [(name, rule) for name, rule in RULES if issubclass(ALL[name].without(rule).node, Midway)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "rule"), long_except(RULES, ("abd_register", "readers write too"), *STORIES)
 )
@@ -172,6 +174,7 @@ def test_the_setup_of_a_lesson_breaks_nothing_by_itself(name, rule):
     assert found, str(found)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("name", "assumption"), with_slow(ASSUMPTIONS, *SLOW_ASSUMPTIONS))
 def test_a_broken_assumption_is_noticed(name, assumption):
     assert not ALL[name].without(assumption).explore(seconds=60)

@@ -42,6 +42,7 @@ def changed(algorithm, **attributes):
     return algorithm
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("node", [Deaf, WaitsForEverybody, EchoesAnybody, DeafLieutenant, AlwaysAttacks])
 def test_a_mistake_that_needs_a_loyal_sender_is_found_by_a_search_and_by_a_sweep(node):
     broken = changed(bracha if issubclass(node, bracha.node) else oral_messages, node=node)

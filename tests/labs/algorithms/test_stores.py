@@ -22,6 +22,7 @@ def busy(store, seed, **faults):
     return sim.run_for(11)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", [0, 16, 106])
 @pytest.mark.parametrize(
     ("store", "faults"), [(CAUSAL, {}), (EVENTUAL, {"loss": 0.2})], ids=["causal", "eventual"]

@@ -21,6 +21,7 @@ def test_an_algorithm_holds_in_runs_and_in_every_order(name):
     assert found, str(found)
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("name", ALL)
 def test_the_code_of_an_algorithm_runs_on_its_own(name):
     algorithm, cell = copy.copy(ALL[name]), {}

@@ -62,6 +62,7 @@ def test_random_tests_have_no_advice():
                 assert test.hint == "", test.name
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("name", "node"),
     [

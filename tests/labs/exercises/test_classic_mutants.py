@@ -151,6 +151,7 @@ def first_mutant(name, title):
     return mutant(name, index, title)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "title", "test", "seed"),
     [pytest.param(*case, marks=pytest.mark.slow if case[0] == "paxos" else ()) for case in CAUGHT_BY],

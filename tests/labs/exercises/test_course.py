@@ -12,6 +12,7 @@ from agentflow.labs.exercises.runner import Grader
 
 NAMES = [name for name in names() if name not in LABS + GLOMERS]  # those have their own test files
 SOLUTIONS = Path(__file__).parent / "solutions"
+SMOKE = {"lamport_clock", "ring_election", "causal_broadcast"}
 SLOW = {("paxos", "AcceptsAnything"), ("paxos", "Forgets"), ("two_phase_commit", "Forgets")}
 WRONG = [
     pytest.param(
@@ -56,8 +57,9 @@ def outcomes():
 
 
 @pytest.mark.slow
-@pytest.mark.smoke
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=pytest.mark.smoke if name in SMOKE else ()) for name in NAMES]
+)
 def test_a_solution_earns_all_points(name, outcomes):
     solution = runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")[get(name).class_name]
     assert {each.test: each.hint for each in outcomes(name, solution) if not each.passed} == {}
@@ -69,6 +71,7 @@ def test_a_solution_in_another_style_earns_all_points(name, right, outcomes):
     assert {each.test: each.hint for each in outcomes(name, right) if not each.passed} == {}
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(("name", "wrong", "hint"), WRONG)
 def test_a_mistake_is_told_apart_by_its_hint(name, wrong, hint, outcomes):
     made = outcomes(name, wrong, until=hint)

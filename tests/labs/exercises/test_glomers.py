@@ -183,6 +183,7 @@ def test_a_mistake_loses_the_points_and_its_hint_says_why(name, number, node, hi
     assert "messages per operation" in table._repr_html_(), "the report shows the result of the workload"
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", GLOMERS)
 def test_a_skeleton_says_what_is_missing_and_an_assignment_has_every_part(name, tmp_path):
     exercise, space = exercises.get(name), {}

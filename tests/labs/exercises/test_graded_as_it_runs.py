@@ -87,6 +87,7 @@ def with_node(experiment, node):
     return changed
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "name",
     with_slow(
@@ -212,6 +213,7 @@ def elect(node, **options):
     return af.explore(dict.fromkeys("abc", node), **usual | options)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("node", "options", "holds", "is_proved"),
     [
@@ -431,6 +433,7 @@ def has_its_own_node(node):
     return list(sent(node.Sender, Doubles).node("s").numbers()), of_search(found)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "scenario", [reads_attributes, passes_arguments, changes_a_node, rewinds, has_a_liar, has_its_own_node]
 )
@@ -438,6 +441,7 @@ def test_a_scenario_observes_the_same(scenario, grader):
     assert same(grader, Transfer, scenario)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("copies", "hint"), [(1, ""), (2, "with seed 0 of the sweep, once")])
 def test_a_scenario_may_return_a_sweep(copies, hint, grader):
     def once(state):
@@ -514,6 +518,7 @@ def shows_the_simulation(node, seed):
     node.Sender(af.Simulation(seed=seed))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("scenario", "words"),
     [

@@ -156,6 +156,7 @@ def test_a_solution_passes_with_extreme_settings_of_the_earlier_labs(style, retr
     assert counterexample(lab, class_of(source, lab.class_name)) is None
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("period", settings("shards_statuses"), ids=str)
 def test_an_old_owner_may_serve_until_it_has_polled(period):
     node = class_of(source_of(tuned("shards_statuses", period)), "Shards")
@@ -165,6 +166,7 @@ def test_an_old_owner_may_serve_until_it_has_polled(period):
 # --- mistakes -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("file", "title"), SAMPLE)
 def test_a_mistake_fails_the_test_that_is_made_for_it(file, title, failure):
     found = failure(lab_of(file), mistake(file, title), SAMPLE[file, title])
@@ -182,6 +184,7 @@ PLANTED = [
 ]
 
 
+@pytest.mark.ci_cases(16)
 @pytest.mark.parametrize(
     ("style", "title"),
     [

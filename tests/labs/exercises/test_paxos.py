@@ -33,6 +33,7 @@ def test_a_paxos_that_forgets_its_promise_is_shown_the_steps_that_break_it():
     assert len(set(again.state.decided.values())) == 2
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("title", ["accepting does not raise the promise", "old promises count"])
 def test_storage_is_not_blamed_for_a_failure_that_needs_no_restart(title):
     found = counterexample(with_edits(VOTES_LOCALLY, VOTES_LOCALLY.mistakes[title]), CRASH)

@@ -67,12 +67,14 @@ def check_replays(exercise, node, tests=None):
     return count
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", CLASSICS)
 def test_each_failed_test_of_a_wrong_solution_replays_as_violated(name):
     for wrong in solutions(name)["WRONG"]:
         assert check_replays(exercises.get(name), wrong), wrong
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.parametrize("name", exercises.names())
 def test_a_skeleton_and_a_class_without_attributes_or_roles_replay_as_violated(name):
     class Empty:
@@ -100,6 +102,7 @@ def test_each_written_mistake_replays_as_violated(name):
             assert any(check_replays(exercise, node, [test]) for test in exercise.tests), title
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["lamport_clock", "ring_election", "mutual_exclusion", "register"])
 def test_a_passed_test_replays_as_passed(name):
     exercise = exercises.get(name)

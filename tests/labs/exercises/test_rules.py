@@ -40,6 +40,7 @@ def explored(node):
     )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("style", RAFTS)
 def test_a_correct_raft_keeps_the_rules_in_a_sweep(style):
     node = solution(style)
@@ -62,6 +63,7 @@ def test_a_search_finds_a_mistake_that_only_the_history_shows():
     assert words in found.sim.check().explanation
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("lab", "title", "test", "rule"),
     [

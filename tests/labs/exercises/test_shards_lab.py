@@ -70,6 +70,7 @@ def run(test, source):
         test.scenario(class_of(source, "Shards"), seed)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("test", "claim", "title"), cases(QUICK) + cases(SLOW, pytest.mark.slow))
 def test_a_mistake_fails_with_the_harm_that_it_does(test, claim, title):
     solution = next(each for each in SOLUTIONS if title in each.mistakes)

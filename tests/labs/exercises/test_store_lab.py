@@ -37,6 +37,7 @@ def run(test, title):
         TESTS[test].scenario(node, seed)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("test", "claim", "title"), [(*key, title) for key, titles in CAUGHT.items() for title in titles]
 )

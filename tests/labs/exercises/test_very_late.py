@@ -97,6 +97,7 @@ def mistake(name, title):
     )
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "title", "test_name", "claim"),
     [
@@ -117,6 +118,7 @@ def test_a_mistake_that_needs_a_rare_history_fails_with_its_harm(name, title, te
         run()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "title", "part", "claim"),
     [pytest.param(*case, marks=() if case[2] == "5a" else pytest.mark.slow) for case in OF_CHALLENGES],

@@ -45,6 +45,7 @@ def built_in(exercise, start):
 # --- built-in exercises -------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("name", "wrong", "test", "expected"),
     [
@@ -76,6 +77,7 @@ def test_a_classic_exercise_tells_unsafe_solutions_from_stuck_ones(name, wrong, 
     assert violated(node, built_in(exercises.get(name), test)) == expected
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("style", "title", "test", "expected"),
     [
@@ -104,6 +106,7 @@ def test_a_wrong_attribute_of_raft_violates_nothing(violated):
     assert violated(node, exercises.get("raft").tests[0]) == ""
 
 
+@pytest.mark.ci_cases(9)
 @pytest.mark.parametrize("name", exercises.names())
 def test_a_skeleton_violates_nothing(name, violated):
     exercise = exercises.get(name)
@@ -142,6 +145,7 @@ class SameOffset(workload_solutions.LogsAtOneServer):
         ctx.reply(ok(msg, offset=0))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "node", "test", "expected"),
     [
@@ -214,6 +218,7 @@ FORMS = {
 }
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("form", FORMS)
 @pytest.mark.parametrize(("given", "expected"), [(below_two, "below two"), (agreement, "")])
 def test_a_property_is_named_only_if_it_is_of_safety_however_it_is_checked(form, given, expected, violated):

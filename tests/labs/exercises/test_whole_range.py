@@ -101,6 +101,7 @@ def test_lab_1_uses_any_integer_and_any_string(change):
         run("at_most_once", "get, put", variant("at_most_once", UNPACK, f"{UNPACK}; {change}"))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "test"),
     [("primary_backup", "a call survives"), ("store", "snapshots keep"), ("shards", "groups join")],
@@ -165,6 +166,7 @@ class RegistersOfDigits(workload_solutions.AvailableRegisters):
         super().publish({key: value for key, value in written.items() if key.isdigit()}, ctx)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "part", "node", "claim"),
     [

@@ -113,6 +113,7 @@ def test_a_pause_stops_the_process_and_is_not_a_hang(tmp_path, monkeypatch):
     assert result.operations().latency_ms.max() > 1_000
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("behaviour", "text"),
     [
@@ -153,6 +154,7 @@ def test_a_misbehaving_program_stops_the_run_with_its_stderr(behaviour, text, tm
     assert processes(tmp_path) == []
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("script", "advice"),
     [

@@ -102,6 +102,7 @@ def test_a_history_gets_maelstroms_verdict(name, history, options, outcome):
     assert Verdict.combine(as_maelstrom.verdicts(prepare(name, **options), history)).outcome == outcome
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("name", "server"),
     [

@@ -120,6 +120,7 @@ def test_a_message_to_a_client_must_say_what_it_answers():
     )
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("name", WORKLOADS)
 @pytest.mark.parametrize("is_well_typed", [True, False])
 def test_nonsense_gets_a_verdict_and_is_never_valid(name, is_well_typed):
@@ -221,6 +222,7 @@ def test_operations_share_keys_when_the_servers_are_slower_than_the_rate():
     assert af.workload("lin-kv", SequentialProxy, seconds=10, rate=2000, latency=100).verdict.is_violated
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["lin-kv", "txn-list-append", "txn-rw-register"])
 def test_data_lost_in_a_crash_is_noticed_even_after_a_long_timeout(name):
     crash = [af.Fault("crash", at=4, seconds=0.1, nodes=("n1",))]

@@ -70,6 +70,7 @@ def test_every_workload_has_a_right_and_a_wrong_solution():
     assert {case[0] for case in RIGHT} == {case[0] for case in WRONG} == set(WORKLOADS)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("name", "solution", "options"), RIGHT, ids=named(RIGHT))
 def test_a_reference_solution_is_valid(name, solution, options, seed):
@@ -81,6 +82,7 @@ def test_a_reference_solution_is_valid(name, solution, options, seed):
     assert result.valid, str(result)
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize(("name", "solution", "options", "words"), WRONG, ids=named(WRONG))
 def test_a_wrong_solution_is_rejected(name, solution, options, words, seed):

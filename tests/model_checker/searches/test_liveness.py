@@ -67,6 +67,7 @@ def arrives(state):
     return state["b"].got
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("node", "do"), [(Ping, [("a", 1)]), (PingAtStart, [])])
 @pytest.mark.parametrize("latency", [0.99, 1.01, 5])
 def test_a_recovery_uses_all_of_the_latency(node, do, latency):

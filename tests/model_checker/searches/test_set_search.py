@@ -122,6 +122,7 @@ def compare(seed, read):
     assert follow(space, broken.events).violation == broken.violation != ""
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("read", [everything, a_part])
 @pytest.mark.parametrize(
     "seed", [*range(18), *[pytest.param(each, marks=pytest.mark.long) for each in range(18, 150)]]
@@ -130,6 +131,7 @@ def test_properties_see_the_same_states_as_without_reductions_and_a_path_replays
     compare(seed, read)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("name", "fault"),
     [

@@ -96,6 +96,7 @@ def test_a_control_does_what_its_line_of_python_says(cluster):
     assert cluster.masters["master-2"].state == "down"
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     "content",
     [

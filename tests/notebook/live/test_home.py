@@ -60,6 +60,7 @@ def test_a_click_kills_a_process_and_another_starts_it(cluster):
     assert shown(view)["leader"] == cluster.leader
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("part", TABLES)
 def test_every_part_shows_itself_with_a_cell_a_column(cluster, part):
     cluster.agent("listener")
@@ -95,6 +96,7 @@ def test_a_report_tells_of_the_nodes_and_the_runs(cluster, tmp_path):
     assert cluster.name in text
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("part", [(), ("agents",)])
 def test_a_program_without_agents_sees_those_of_another(cluster, home, part):
     cluster.agent("writer").on("task_request")(lambda message: "a draft")

@@ -74,6 +74,7 @@ LOCKS = {
 }
 
 
+@pytest.mark.ci_cases(15)
 @pytest.mark.parametrize("width", [640, 360])
 @pytest.mark.parametrize(
     ("draw", "status"),

@@ -194,6 +194,7 @@ def checked(verdict, **options):
     return seen
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("seeds", [range(8), pytest.param(range(8, 100), marks=pytest.mark.slow)])
 @pytest.mark.parametrize("consistency", LADDER)
 def test_a_picture_is_true_of_its_history(consistency, seeds):

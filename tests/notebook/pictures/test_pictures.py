@@ -32,6 +32,7 @@ RUN_PICTURES = {
 BYTES_AT_MOST = 1_500_000
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.parametrize("picture", CLUSTER_PICTURES)
 def test_every_picture_of_every_cluster_is_whole_and_nothing_sticks_out(
     clusters, cluster_kind, picture, read
@@ -43,6 +44,7 @@ def test_every_picture_of_every_cluster_is_whole_and_nothing_sticks_out(
     assert len(drawn) < BYTES_AT_MOST
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.parametrize("picture", RUN_PICTURES)
 def test_every_picture_of_every_run_is_whole_and_nothing_sticks_out(runs, run_kind, picture, read):
     drawn = RUN_PICTURES[picture](runs[run_kind]())

@@ -183,6 +183,7 @@ def test_a_group_without_workers_is_named_with_those_there_are(sim):
     return [said, sim.diagnose()]
 
 
+@pytest.mark.ci_cases(3)
 @shows("lacking")
 @pytest.mark.parametrize(
     ("options", "words", "missing", "adds"),

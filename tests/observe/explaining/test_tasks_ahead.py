@@ -16,6 +16,7 @@ def explained(sim, run):
     return said
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("lowered", "priority", "words"),
     [
@@ -110,6 +111,7 @@ def test_a_task_whose_reservation_has_lapsed_blames_the_holder_that_has_run_long
     assert "for the lock db" not in run.explain()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "duration", "said"),
     [

@@ -85,6 +85,7 @@ def is_drawn_as(facts, name, word, term):
     return word == (role if facts.state[name] == "up" else facts.state[name]) and term in ("", str(true_term))
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_the_frame_of_a_caption_shows_the_masters_and_the_network_as_they_are_then(seed):
     sim = eventful_run(seed)

@@ -63,12 +63,14 @@ WAYS = {
 }
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("way", with_slow(WAYS, "returned workflow"))
 def test_a_failure_names_its_input_however_the_steps_were_joined(sim, way):
     town = "<str>" if way == "runs" else "'oslo'"  # a single call has no other to differ from
     assert_described(WAYS[way](sim), f"fit(step(load({town})))")
 
 
+@pytest.mark.ci_cases(1)
 def test_a_failure_names_its_input_on_any_cluster(anywhere):
     assert_described(anywhere.submit(graph()), "fit(step(load('oslo')))")
 
@@ -83,6 +85,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("call", SHAPES)
 def test_a_description_is_short_and_reveals_no_source_of_a_secret(sim, call):
     assert_described(sim.submit(graph(SHAPES[call])), call)
@@ -107,6 +110,7 @@ def test_arguments_do_not_reach_the_masters_in_the_error_of_a_nested_run():
     assert "oslo" not in error
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize(
     "settings",
     [

@@ -90,6 +90,7 @@ WAYS = {
 }
 
 
+@pytest.mark.ci_cases(4)
 @pytest.mark.parametrize("way", WAYS)
 def test_an_argument_that_all_calls_share_is_shown_nowhere(sim, way):
     shown = everything_shown(WAYS[way](sim))
@@ -140,6 +141,7 @@ HOLDERS = {
 }
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("text", HOLDERS)
 def test_an_argument_that_differs_hides_the_parts_that_all_calls_share(sim, text):
     run = sim.map(fetch, [HOLDERS[text](town, secret()) for town in TOWNS])

@@ -16,6 +16,7 @@ def record(time, change, key="etl", token=1, **secs):
     return Record(0, time, "ann", "lock", payload=LeaseEvent(change, key, Holder("ann"), token, **secs))
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(4))
 def test_at_every_instant_the_lanes_show_the_holders_that_the_database_had(seed):
     sim, rng, truth, log = af.Simulation(masters=1, workers=3, seed=seed), random.Random(seed), {}, LeaseLog()

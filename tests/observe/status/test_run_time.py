@@ -93,6 +93,7 @@ PLANTED = [
 ]
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("name", "words", "job", "slow", "advised"), PLANTED, ids=[each[0] for each in PLANTED]
 )
@@ -313,6 +314,7 @@ def test_a_finished_run_shows_why_it_waited(tmp_path):
     assert run.explain() in run.report(tmp_path / "run.html").read_text("utf-8")
 
 
+@pytest.mark.ci_cases(2)
 def test_every_kind_of_run_has_an_explanation(everywhere):
     cluster, dynamic = everywhere, af.Workflow("dynamic")
     dynamic.map(abs, dynamic.add(range, 3))

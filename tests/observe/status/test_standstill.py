@@ -33,6 +33,7 @@ def assert_stopped(run, awaited, way_out):
     assert standstill_of(progress_of(run).backend, run.id)
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("fault", "nodes", "awaited", "way_out"),
     [
@@ -51,6 +52,7 @@ def test_a_fault_replaces_the_advice(fault, nodes, awaited, way_out):
     assert_stopped(run, awaited, way_out)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("options", "awaited", "way_out"),
     [

@@ -87,6 +87,7 @@ def test_a_result_that_does_not_know_its_shape_is_exported(tmp_path):
     assert read(tmp_path, "csv")["results"].value.tolist() == ["a lazy table"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", FORMATS)
 def test_every_table_comes_back_with_its_values_and_dtypes(sim, tmp_path, form):
     sim.frames.export(tmp_path / "out", format=form)
@@ -99,6 +100,7 @@ def test_every_table_comes_back_with_its_values_and_dtypes(sim, tmp_path, form):
     assert len(back["events"]) > 100
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", FORMATS)
 def test_a_runs_tables_come_back_too(sim, tmp_path, form):
     written = sim.frames_run.frames.export(tmp_path, format=form)
@@ -108,6 +110,7 @@ def test_a_runs_tables_come_back_too(sim, tmp_path, form):
     assert list(back["results"]["value"])[:3] == ["1", "2", "3"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", FORMATS)
 def test_empty_tables_keep_their_columns_and_dtypes(tmp_path, form):
     quiet = af.Simulation(masters=1, seed=1)
@@ -119,6 +122,7 @@ def test_empty_tables_keep_their_columns_and_dtypes(tmp_path, form):
     assert back["tasks"].empty
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", SINGLE_FILE_FORMATS)
 def test_the_one_file_of_all_tables_can_be_named(sim, tmp_path, form):
     named = tmp_path / "new" / f"results [1].{form}"
@@ -189,6 +193,7 @@ PARTS += [
 PARTS += ["-1", "+1e5", "nan", "NA", "None", "<b>", "&amp;", "a", "1"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", with_slow(FORMATS, "xlsx"))
 @settings(max_examples=60)
 @given(texts=st.lists(st.lists(st.sampled_from(PARTS), max_size=5).map("".join), max_size=8))
@@ -265,6 +270,7 @@ def test_an_unknown_format_is_refused_and_nothing_is_written(sim, tmp_path):
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("form", FORMATS)
 def test_reading_where_nothing_was_exported_says_so_and_makes_no_file(sim, tmp_path, form):
     with pytest.raises(af.InvalidConfig, match=f"no tables as {form}"):

@@ -109,6 +109,7 @@ def check(frame, table):
             assert str(dtype) == DTYPES[column.kind], column.name
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("table", PROMISED)
 def test_a_table_has_its_columns_and_dtypes_full_and_empty(full, empty, table):
     for cluster in (full[0], empty):
@@ -119,6 +120,7 @@ def test_a_table_has_its_columns_and_dtypes_full_and_empty(full, empty, table):
     assert len(getattr(full[0].frames, table)()) > 0
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("table", PROMISED_OF_A_RUN)
 def test_a_runs_table_has_its_columns_and_dtypes_full_and_empty(full, table):
     sim, run = full

@@ -11,6 +11,7 @@ from agentflow.observe.waiting import WaitStatus, advice, progress_text, watcher
 from agentflow.observe.waiting.terminal_line import line
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("secs", "option"), [(2e-6, "chunksize=100"), (2e-5, "chunksize=100"), (1e-4, "")])
 def test_a_run_too_large_to_explain_is_advised_from_a_sample(monkeypatch, secs, option):
     monkeypatch.delattr(advice, "run_status")

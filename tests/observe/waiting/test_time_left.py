@@ -164,6 +164,7 @@ def shares(looks):
     return len(shown) / len(looks), sum(near) / len(near) if near else 1.0
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", PLAIN)
 def test_a_plain_run_has_a_true_estimate_for_most_of_the_time(name):
     shown, near = shares(watch(PLAIN[name], seed=1))
@@ -171,6 +172,7 @@ def test_a_plain_run_has_a_true_estimate_for_most_of_the_time(name):
     assert near >= 0.9
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", OTHERS)
 @pytest.mark.parametrize(
     "seeds", [[1], pytest.param(range(2, 8), marks=pytest.mark.slow)], ids=["one", "many"]
@@ -181,6 +183,7 @@ def test_any_other_estimate_is_true_for_nine_tenths_of_the_time(name, seeds):
     assert shown > 0.15
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "make",
     [

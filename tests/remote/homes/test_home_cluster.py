@@ -139,6 +139,7 @@ def test_tasks_are_judged_and_of_the_masters_it_says_why_not(cluster):
 # --- where tasks run ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("group", ["default", "processes"])
 def test_a_module_beside_the_program_is_imported_by_the_workers(cluster, group, tmp_path, monkeypatch):
     name = f"beside_{group}"
@@ -184,6 +185,7 @@ def test_what_a_process_made_once_is_there_for_the_next_run(cluster, group):
 # --- what tasks say -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("group", ["default", "processes"])
 def test_a_task_logs_what_its_program_would(cluster, group, caplog):
     def work():

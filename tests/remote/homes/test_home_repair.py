@@ -69,6 +69,7 @@ def test_settings_of_a_newer_format_are_not_taken_for_damage(home):
     assert (home.folder / "cluster.json").read_text() == '{"format": 99}'
 
 
+@pytest.mark.ci_cases(5)
 @pytest.mark.parametrize("damage", DAMAGE)
 @pytest.mark.parametrize(
     "names",

@@ -65,6 +65,7 @@ def test_a_home_is_a_folder(home):
         af.Cluster(home=home)
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("field", "value"),
     [

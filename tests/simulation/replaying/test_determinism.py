@@ -160,6 +160,7 @@ def test_equal_values_of_different_types_are_one_event():
     assert not af.diff(*runs)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("codec_check", [False, True])
 def test_the_codec_changes_nothing(codec_check, busy):
     sim = busy(until=4, nemesis="", codec_check=codec_check).run_for(5)

@@ -15,6 +15,7 @@ def prefix(sim, count):
     return hashes(list(sim.trace)[:count])
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("to", [0.0, 3.2, 9.999, 15.0, pytest.param(19.5, marks=pytest.mark.slow)])
 def test_the_past_is_the_same_to_the_byte(busy, to):
     sim = busy(until=18).run_for(20)

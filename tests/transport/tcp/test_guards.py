@@ -167,6 +167,7 @@ def vote(source):
     return Message(RaftMessageType.VOTE_RESP, "m1", source, term=2)
 
 
+@pytest.mark.ci_cases(8)
 @pytest.mark.parametrize(
     ("name", "role", "kind", "body", "reason"),
     [

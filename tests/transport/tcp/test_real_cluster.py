@@ -125,6 +125,7 @@ def refused(cluster, reason):
     return row()
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize(
     ("intrusion", "reason", "named"),
     [

@@ -123,6 +123,7 @@ def test_a_function_shares_lanes_again_once_the_queue_has_been_empty(bench):
     assert not bench.plane.pauses.separated
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", range(12))
 def test_no_task_starts_during_its_pause_and_all_finish(bench, seed):
     rng, running, until = random.Random(seed), [], {"f": 0.0, "g": 0.0}

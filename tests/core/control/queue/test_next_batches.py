@@ -77,6 +77,7 @@ def test_an_urgent_task_recalls_both_batches_and_gets_their_slot(bench):
     assert bench.state(urgent, "urgent") is StateCode.RUNNING
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_slot_has_at_most_two_batches_in_whatever_order_they_end(bench, seed):
     rng, plane = random.Random(seed), bench.plane

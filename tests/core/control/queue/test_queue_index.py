@@ -44,6 +44,7 @@ def test_a_free_slot_is_filled_without_a_look_at_every_key(bench, monkeypatch, s
     assert len(asked) < 20
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("resources", [1, 2])
 def test_the_items_that_fit_are_those_that_a_full_search_finds(resources):
     rng, row, model = random.Random(resources), Listings(), {}
@@ -86,6 +87,7 @@ def with_own_amounts(seed, rules):
     return made
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("seed", range(12))
 def test_tasks_with_their_own_amounts_start_as_in_an_older_log_which_tries_each_amount_in_turn(seed):
     one_by_one = msgspec.structs.replace(RULES, groups_amounts=False)

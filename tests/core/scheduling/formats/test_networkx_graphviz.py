@@ -109,6 +109,7 @@ NAMES = [
 ]
 
 
+@pytest.mark.ci_cases(6)
 @pytest.mark.parametrize("name", NAMES, ids=range(len(NAMES)))
 def test_dot_parses_and_shows_every_name_as_it_is(name):
     if shutil.which("dot") is None:

@@ -148,6 +148,7 @@ class Waits(Echo):
         threading.Event().wait()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     ("node", "reason"), [(EndsTheProcess, "ended with status 3"), (Waits, "did not return within 2.5 s")]
 )
@@ -244,6 +245,7 @@ class CountsInAClosure:
         self.hear(msg)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("word", "is_possible"), [("zyx", True), ("yxz", True), ("xxy", False)])
 def test_explore_tells_states_apart_that_differ_only_in_a_closure(word, is_possible, shared):
     def spelled(state):

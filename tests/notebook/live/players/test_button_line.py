@@ -47,6 +47,7 @@ def press_any(scene, rng, reading):
     return press(scene, "pause_play")
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("make", [masters, custom_nodes])
 @pytest.mark.parametrize(
     "seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(2, 12))]

@@ -312,6 +312,7 @@ def test_a_message_says_what_it_carries_by_the_names_of_its_fields():
     assert answer["fields"] == [("term", "1"), ("last log index", "0"), ("last log term", "0")]
 
 
+@pytest.mark.ci_cases(3)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_a_scenario_opens_at_its_beginning_and_tells_its_story(name):
     sim = af.scenario(name)
@@ -451,6 +452,7 @@ def test_in_every_step_of_figure_8_the_logs_are_those_of_the_table_also_of_crash
         player.do("next")
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize("name", SCENARIOS)
 def test_with_the_future_hidden_a_step_looks_like_a_run_that_ends_there(name):
     sim = af.scenario(name)

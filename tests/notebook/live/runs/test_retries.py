@@ -36,6 +36,7 @@ def in_state(run, state):
     return {each.task for each in run.missing() if each.state == state}
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("seed", "size"),
     [(2, 20), (3, 60), *(pytest.param(seed, 150, marks=pytest.mark.slow) for seed in (3, 4, 5))],

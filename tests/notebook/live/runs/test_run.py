@@ -155,6 +155,7 @@ def test_the_legend_says_where_each_function_ran():
         assert "abs: threads" not in cluster.submit(lambda: flow).wait().plot.view().svg()
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(("secs", "last", "is_shown"), [(2, "1", True), (0.1, "1", False), (2, "x", False)])
 def test_only_a_long_run_without_failures_has_a_sentence_under_its_bar(sim, secs, last, is_shown):
     run = sim.map(int, ["1"] * 59 + [last], duration=secs).wait()

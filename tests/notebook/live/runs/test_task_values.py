@@ -149,6 +149,7 @@ def test_a_figure_is_drawn_without_opening_or_closing_one_in_pyplot(is_in_file, 
     plt.close("all")
 
 
+@pytest.mark.ci_cases(2)
 @pytest.mark.parametrize(
     ("library", "make"), [("pandas", "DataFrame"), ("polars", "DataFrame"), ("pyarrow", "table")]
 )

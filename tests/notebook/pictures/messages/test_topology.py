@@ -140,6 +140,7 @@ def graphs_in(shown):
     return [Seen(base64.b64decode(each).decode()) for each in found]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("graph", GRAPHS.values(), ids=GRAPHS)
 def test_edges_colours_and_marks_are_those_of_the_run(graph, read):
     sim, colours = grown(graph), set()
@@ -156,6 +157,7 @@ def test_edges_colours_and_marks_are_those_of_the_run(graph, read):
     assert read(pictures[0.02].svg()).outside() == []
 
 
+@pytest.mark.ci_cases(11)
 @pytest.mark.parametrize("shape", SHAPES)
 @pytest.mark.parametrize(("count", "width"), [(2, None), (7, 200), (100, None), (100, 200)])
 def test_the_nodes_of_a_built_in_shape_do_not_overlap(shape, count, width):
@@ -166,6 +168,7 @@ def test_the_nodes_of_a_built_in_shape_do_not_overlap(shape, count, width):
     assert seen.edges == (links if len(links) < 1000 else set())
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("seed", range(3))
 def test_stills_and_film_follow_timers_crashes_and_restarts(seed):
     rng, sim = random.Random(seed), af.Simulation(nodes=4 * [Restless], topology="ring", seed=seed)

@@ -45,6 +45,7 @@ def saved_texts(ax):
     return [text.get_text() for text in ax.texts]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("by", ["time", "events"])
 def test_labels_states_and_marks_are_kept(by):
     ax = drawn(relay(), by=by, label=lambda msg: f"m{msg['left']}", state=lambda node: f"s{node.seen}")
@@ -54,6 +55,7 @@ def test_labels_states_and_marks_are_kept(by):
     assert "no room" not in " ".join(texts)
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("words", [r"$\nope$", "_a_$^$", r"\$ <b>&"])
 def test_users_text_stays_text(words):
     ax = drawn(relay(1, names=[r"$\a$", "_b"]), label=lambda msg: f"{words}m", state=lambda node: f"{words}s")
@@ -61,6 +63,7 @@ def test_users_text_stays_text(words):
     assert [each.get_text() for each in ax.get_yticklabels()] == [r"$\a$", "_b"]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "change",
     [
@@ -88,6 +91,7 @@ def test_every_label_of_a_crowded_run_is_shown_or_counted_and_a_larger_figure_sh
     assert sum(each.startswith("PASS") for each in saved_texts(ax)) == 40
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize("name", ["flood_set", "two_phase_commit", "bracha"])
 def test_texts_do_not_overlap(name):
     ax = drawn(getattr(algorithms, name).simulation(2, crash=1), state=True)

@@ -91,6 +91,7 @@ def test_a_high_column_of_tasks_that_wait_for_the_same_is_one_box():
     assert edges == [(0, 1), (1, 2)]
 
 
+@pytest.mark.ci_cases(1)
 @pytest.mark.parametrize(
     "shape",
     [
