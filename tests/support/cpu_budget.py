@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 BUDGET = 7.0
-"""At this multiple, `.ci/run` takes 20 minutes on two slow cores."""
+"""At this multiple, `.ci/run` takes about 20 minutes on two slow cores."""
 
 
 def describe(*, standard_secs, extended_secs):
