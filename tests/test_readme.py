@@ -10,6 +10,7 @@ from operator import attrgetter
 from pathlib import Path
 
 import pytest
+from slow_cases import with_smoke
 from typer.testing import CliRunner
 
 import agentflow as af
@@ -102,11 +103,7 @@ SMOKE_PAGES = {
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
-    [
-        pytest.param(path, marks=pytest.mark.smoke if path in SMOKE_PAGES else ())
-        for path in PAGES
-        if fenced("python", PAGES[path])
-    ],
+    with_smoke([path for path in PAGES if fenced("python", PAGES[path])], *SMOKE_PAGES),
     ids=lambda path: path.relative_to(ROOT).as_posix(),
 )
 def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
@@ -129,10 +126,6 @@ def test_a_page_prints_what_it_says(path, tmp_path, pytestconfig):
         path.write_text(page, encoding="utf-8")
     else:
         assert page == PAGES[path], "`pytest --rewrite` writes what the page prints"
-
-
-def test_the_pages_for_every_change_exist_and_have_examples():
-    assert [path for path in SMOKE_PAGES if not fenced("python", PAGES.get(path, ""))] == []
 
 
 def test_every_page_of_the_manual_is_found_from_its_first():

@@ -3,9 +3,9 @@
 import re
 
 import pytest
+from slow_cases import with_smoke
 
 SEEDS = {"threads": [68, 106, 111, 266, 1391], "processes": [400], "home": [463]}
-SMOKE_SEED = 68
 
 
 def arguments(on, seeds):
@@ -16,11 +16,7 @@ def arguments(on, seeds):
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize(
     ("on", "seed"),
-    [
-        pytest.param(on, seed, marks=pytest.mark.smoke if seed == SMOKE_SEED else ())
-        for on, seeds in SEEDS.items()
-        for seed in seeds
-    ],
+    with_smoke([(on, seed) for on, seeds in SEEDS.items() for seed in seeds], ("threads", 68)),
 )
 def test_each_item_of_a_long_map_behaves_as_if_it_ran_alone(campaign, on, seed):
     assert campaign(*arguments(on, [seed]), "--shrink", 0) == "1 of 1 programs passed\n"

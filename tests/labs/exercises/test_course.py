@@ -4,6 +4,7 @@ import runpy
 from pathlib import Path
 
 import pytest
+from slow_cases import with_smoke
 
 from agentflow.labs.exercises.course import get, names
 from agentflow.labs.exercises.exercise import GLOMERS, LABS
@@ -12,7 +13,6 @@ from agentflow.labs.exercises.runner import Grader
 
 NAMES = [name for name in names() if name not in LABS + GLOMERS]  # those have their own test files
 SOLUTIONS = Path(__file__).parent / "solutions"
-SMOKE = {"lamport_clock", "ring_election", "causal_broadcast"}
 SLOW = {("paxos", "AcceptsAnything"), ("paxos", "Forgets"), ("two_phase_commit", "Forgets")}
 WRONG = [
     pytest.param(
@@ -57,9 +57,7 @@ def outcomes():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=pytest.mark.smoke if name in SMOKE else ()) for name in NAMES]
-)
+@pytest.mark.parametrize("name", with_smoke(NAMES, "lamport_clock", "ring_election", "causal_broadcast"))
 def test_a_solution_earns_all_points(name, outcomes):
     solution = runpy.run_path(SOLUTIONS / f"{name}.py", run_name="__main__")[get(name).class_name]
     assert {each.test: each.hint for each in outcomes(name, solution) if not each.passed} == {}
